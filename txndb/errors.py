@@ -194,6 +194,6 @@ sql_error = SqlError
 """The constructor for statement errors: `raise sql_error("22012", "division by zero")`."""
 
 
-def words_of(node: object) -> str:
+def statement_name(node: object) -> str:
     """A syntax node's kind in SQL's words: `DeclareCursor` is DECLARE CURSOR."""
     return "".join(f" {c}" if c.isupper() else c for c in type(node).__name__).strip().upper()

@@ -91,7 +91,7 @@ GET_KEYS_MAX: Final = 1024
 CHECKED_LOCKS_MAX: Final = 4096
 """The most locks that one commit request validates. A commit validates in pages, and yields between them."""
 SCAN_PAGE_BYTES_MAX: Final = 1024 * 1024
-KEPT_PAGES_BYTES_MAX: Final = 32 * 1024 * 1024
+PAGE_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
 """The size of a node's cache of scanned pages."""
 GC_TTL_US: Final = 4 * 3600 * 1_000_000
 GC_EVERY_US: Final = 60_000_000

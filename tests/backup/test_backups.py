@@ -58,7 +58,7 @@ def test_every_moment_that_is_covered(one, other, tmp_path):
 
 
 @pytest.mark.parametrize("target", ["", "DATABASE defaultdb", "TABLE t"])
-def test_rights_come_back_for_roles_of_the_same_names(one, other, tmp_path, target):
+def test_privileges_come_back_for_roles_of_the_same_names(one, other, tmp_path, target):
     one.execute(
         "CREATE USER ann PASSWORD 'a'; CREATE ROLE bob; CREATE TABLE t AS SELECT generate_series(1, 2) AS k;"
         "ALTER TABLE t OWNER TO ann; ALTER TABLE t ENABLE ROW LEVEL SECURITY; GRANT SELECT (k) ON t TO bob;"

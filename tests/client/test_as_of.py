@@ -1,11 +1,11 @@
-"""Reading the past: the catalogue is bound as of the snapshot (rule S2)."""
+"""Reading the past: the catalog is bound as of the snapshot (rule S2)."""
 
 from __future__ import annotations
 
 import txndb
 
 
-def test_s2_the_catalogue_of_a_read_in_the_past_is_that_of_its_time() -> None:
+def test_s2_the_catalog_of_a_read_in_the_past_is_that_of_its_time() -> None:
     with txndb.connect(":memory:") as connection:
         connection.autocommit = True
         cursor = connection.cursor()

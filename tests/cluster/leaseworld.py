@@ -16,7 +16,7 @@ from txndb.sim.clients import SimConnection
 from txndb.sim.machine.host import Machinery, SimHost
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.machine.network import Network, NetworkOptions
-from txndb.sim.machine.process import NodeBrain, node_parts
+from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.nemesis import both
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
@@ -48,7 +48,7 @@ class LeaseWorld:
         *canaries: str,
         seed: int = 1,
         started: int = NODES,
-        speaks: int = BINARY_VERSION,
+        binary_version: int = BINARY_VERSION,
         machines: int = NODES,
         policy: Policy = Policy(),
         localities: Sequence[str] = (),
@@ -74,7 +74,7 @@ class LeaseWorld:
             outcome_ttl_us=OUTCOME_TTL_US,
         ).hosts()
         for host in self.hosts:
-            host.speaks = speaks
+            host.binary_version = binary_version
         for host, locality in zip(self.hosts, localities, strict=False):
             host.locality = parse_locality(locality)
         for number in range(1, started + 1):
@@ -123,9 +123,9 @@ class LeaseWorld:
         raise AssertionError("not within 30 s")
 
     def node(self, number: int) -> Node:
-        brain = self.hosts[number - 1].brain
-        assert isinstance(brain, NodeBrain)
-        return brain.node
+        core = self.hosts[number - 1].core
+        assert isinstance(core, NodeCore)
+        return core.node
 
     def connect(self, number: int) -> SimConnection:
         """A session at a node."""
@@ -178,9 +178,11 @@ class LeaseWorld:
         return (await connection.execute(sql)).rows
 
 
-def leased(*canaries: str, tables: Sequence[str] = ("t",), speaks: int = BINARY_VERSION) -> LeaseWorld:
+def leased(
+    *canaries: str, tables: Sequence[str] = ("t",), binary_version: int = BINARY_VERSION
+) -> LeaseWorld:
     """A world with tables of one row that every node holds a lease for; rules named are switched off."""
-    world = LeaseWorld(*canaries, speaks=speaks)
+    world = LeaseWorld(*canaries, binary_version=binary_version)
     for table in tables:
         world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY, v INT)", f"INSERT INTO {table} VALUES (1, 10)")
     for number in (2, 3):

@@ -42,7 +42,7 @@ from txndb.ranges.command import Command, SplitCommand, encode_command
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Applied, Effect, birth_batch
+from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Applied, Effect, bootstrap_batch
 from txndb.server.disk.memory import FREE_BYTES, MemoryDisk
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sql.executor.memory import MemoryScratch, Scratch
@@ -154,7 +154,7 @@ class RecordingEngine(MemoryEngine):
 
 
 class StoreWorld:
-    """The store with everything around it (its `Body` and its `StoreNode`)."""
+    """The store with everything around it (its `Environment` and its `StoreNode`)."""
 
     def __init__(self, *ranges: RangeDescriptor) -> None:
         self.loop = VirtualLoop()
@@ -175,7 +175,7 @@ class StoreWorld:
         """By range: the index of the last entry its leader has sent."""
         birth = WriteBatch()
         for each in ranges:
-            birth_batch(birth, each, ME, Timestamp(0))
+            bootstrap_batch(birth, each, ME, Timestamp(0))
         self.engine.write(birth)
         self.room = RoomDisk()
         self.log_disk: Disk = self.room
@@ -278,7 +278,7 @@ class StoreWorld:
         """A whole snapshot of a range arrived; whether the store takes it to Raft."""
         image = MemoryEngine()
         birth = WriteBatch()
-        birth_batch(birth, here, FIRST, Timestamp(0))
+        bootstrap_batch(birth, here, FIRST, Timestamp(0))
         image.write(birth)
         settings = image.get(keys.settings_key(here.range_id))
         assert settings is not None
@@ -295,7 +295,7 @@ class StoreWorld:
         state = slot.replica.state if slot is not None else None
         return state.applied_index if state is not None else 0
 
-    # -- `Body` --------------------------------------------------------------------------------------------
+    # -- `Environment` -------------------------------------------------------------------------------------
 
     def open_scratch(self) -> Scratch:
         return MemoryScratch()

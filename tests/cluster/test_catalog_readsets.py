@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.leaseworld import LEASE_US, LeaseWorld, leased
 from txndb.cluster import catalogleases
-from txndb.cluster.catalogleases import Change, LeaseRow, _encode
+from txndb.cluster.catalogleases import ChangeNotice, LeaseRow, _encode
 from txndb.errors import RetryError, SqlError
 from txndb.ids import NodeId, Timestamp
 from txndb.sim.nemesis import both
@@ -146,7 +146,7 @@ def test_d5_a_lease_that_was_still_being_taken_ends_too(
     assert held is not None and process is not None
     uses = frozenset(lookup_keys(held.catalog.tables(DEFAULTDB_ID)[0]))
     row = LeaseRow(held.number + 5, held.not_after, node.incarnation)
-    change = Change(1, row.number, Timestamp(1), b"", node.incarnation, list(uses), True)
+    change = ChangeNotice(1, row.number, Timestamp(1), b"", node.incarnation, list(uses), True)
     leases._acquiring = process.spawn(asyncio.sleep(1.0))  # so that it takes no newer one
     process.call_soon(leases.on_message, NodeId(1), _encode(change))
     world.wait(0.1)
@@ -182,7 +182,7 @@ def test_d9_a_new_table_is_there_for_open_transactions_too(world: LeaseWorld, be
         assert world.execute(user, "SELECT k FROM u", "COMMIT") == []
 
 
-def test_d9_a_snapshot_stays_in_the_catalogue_of_its_time(world: LeaseWorld) -> None:
+def test_d9_a_snapshot_stays_in_the_catalog_of_its_time(world: LeaseWorld) -> None:
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
     world.at(1, "CREATE TABLE u (k INT PRIMARY KEY)", "ALTER TABLE other ADD COLUMN w INT")
@@ -331,7 +331,7 @@ def test_d9_without_it_an_acknowledged_row_is_lost(build: Build) -> None:
 def test_d9_a_name_looked_up_after_the_lease_has_moved_on_is_compared_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """CREATE TABLE waits for its ids, and looks for its name afterwards, in the catalogue that it began with. Another
+    """CREATE TABLE waits for its ids, and looks for its name afterwards, in the catalog that it began with. Another
     node makes a table of that name meanwhile."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")

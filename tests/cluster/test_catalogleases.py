@@ -1,7 +1,7 @@
-"""Catalogue leases: one test per rule D1–D8 of the transaction protocol, and what the rule's absence breaks.
+"""Catalog leases: one test per rule D1–D8 of the transaction protocol, and what the rule's absence breaks.
 
 Each runs twice: where DDL asks whole leases back, as long as a member speaks version 1, and where it ends them for what
-it changes (D9, `test_catalogueuses.py`).
+it changes (D9, `test_catalog_readsets.py`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ WHOLE_LEASES = pytest.mark.parametrize("build", [1], indirect=True)
 @pytest.fixture(params=[1, 2])
 def build(request: pytest.FixtureRequest) -> Build:
     """Makes worlds; rules named are switched off."""
-    return partial(leased, speaks=request.param)
+    return partial(leased, binary_version=request.param)
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def _complaint(world: LeaseWorld, number: int) -> str:
 
 
 def _truncate_past_a_paused_node(world: LeaseWorld) -> list[tuple[int, ...]]:
-    """A reader at node 3 has bound nothing but its catalogue; it sleeps through a TRUNCATE. What it reads then."""
+    """A reader at node 3 has bound nothing but its catalog; it sleeps through a TRUNCATE. What it reads then."""
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT 1")
     world.pause(3)
@@ -71,7 +71,7 @@ def test_d1_a_paused_node_wakes_to_refusals(world: LeaseWorld) -> None:
 
 
 def test_an_acquisition_whose_outcome_is_learned_late_begins_again(world: LeaseWorld) -> None:
-    """So late that the catalogue of its timestamp is collected: nobody who waits for it is told so."""
+    """So late that the catalog of its timestamp is collected: nobody who waits for it is told so."""
     reader, node = world.connect(3), world.node(3)
     world.isolate(3)
     world.at(1, "CREATE TABLE another (k INT PRIMARY KEY)")  # once the lease is over
@@ -150,7 +150,7 @@ def test_d4_giving_up_ends_an_acquisition_that_waits(world: LeaseWorld) -> None:
     assert world.loop.now_us - before_us < LEASE_US // 4, "nobody waits for a node that has stopped"
 
 
-def test_d1_without_it_the_paused_node_reads_with_the_old_catalogue(build: Build) -> None:
+def test_d1_without_it_the_paused_node_reads_with_the_old_catalog(build: Build) -> None:
     assert _truncate_past_a_paused_node(build("D1")) == [(1,)]
 
 
@@ -184,7 +184,7 @@ def test_d2_younger_users_are_wounded_when_the_ddl_commits(world: LeaseWorld) ->
 
 
 def _truncate_beside_an_older_insert(world: LeaseWorld) -> list[tuple[int, ...]]:
-    """An older transaction uses the catalogue while TRUNCATE commits; then it inserts, and commits later."""
+    """An older transaction uses the catalog while TRUNCATE commits; then it inserts, and commits later."""
     older = world.connect(2)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 7")
     truncate = world.start(world.connect(1).execute("TRUNCATE t"))
@@ -252,7 +252,7 @@ def test_d3_a_renewal_of_another_version_extends_nobody(world: LeaseWorld) -> No
 
 
 def test_d3_without_it_an_old_user_goes_on(build: Build) -> None:
-    assert _renew_over_a_ddl(build("D3")) == ("catalogue leases, invariant 7", [(1, 10)])
+    assert _renew_over_a_ddl(build("D3")) == ("catalog leases, invariant 7", [(1, 10)])
 
 
 def test_d3_a_renewal_of_the_same_version_carries_its_users_on(world: LeaseWorld) -> None:
@@ -280,7 +280,7 @@ def test_d4_a_ddl_commits_above_what_was_not_returned(world: LeaseWorld) -> None
     assert world.at(3, "SELECT * FROM t") == [(1, 10, 5)]
 
 
-def test_d4_without_it_a_node_reads_with_the_old_catalogue(build: Build) -> None:
+def test_d4_without_it_a_node_reads_with_the_old_catalog(build: Build) -> None:
     assert _alter_past_a_deaf_node(build("D4")) == (True, [(1, 10)])
 
 
@@ -307,7 +307,7 @@ def test_d4_a_node_that_stops_gracefully_has_returned_its_lease(world: LeaseWorl
 
 @pytest.mark.parametrize(
     ("canaries", "usable", "complaint"),
-    [((), False, ""), (("D5",), True, "catalogue leases, invariant 1")],
+    [((), False, ""), (("D5",), True, "catalog leases, invariant 1")],
 )
 def test_d5_a_lease_asked_back_before_it_was_known_is_dead_on_arrival(
     build: Build, canaries: tuple[str, ...], usable: bool, complaint: str
@@ -379,7 +379,7 @@ def test_d6_an_acquisition_has_the_age_of_the_oldest_that_waits(world: LeaseWorl
 
 @WHOLE_LEASES
 def test_d6_without_it_the_oldest_waits_behind_a_younger_ddl(build: Build) -> None:
-    assert _old_joiner(build("D6")) == (False, "catalogue leases, invariant 3")
+    assert _old_joiner(build("D6")) == (False, "catalog leases, invariant 3")
 
 
 def _number(leases: NodeLeases) -> int:
@@ -511,7 +511,7 @@ def test_d7_an_older_writer_makes_create_index_start_again(world: LeaseWorld) ->
 def test_d2_acquisitions_that_end_together_forget_no_user(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Seed 72895: while the second one loads the catalogue the first one's lease gets a user, whom the next DDL must
+    """Seed 72895: while the second one loads the catalog the first one's lease gets a user, whom the next DDL must
     find. It did not, and he read an emptied table."""
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases

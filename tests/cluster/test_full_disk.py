@@ -42,7 +42,7 @@ def test_a_leader_with_a_full_disk_hands_its_leases_over_and_writes_go_on() -> N
 
 
 def test_writes_are_refused_where_most_replicas_have_no_room_and_reads_go_on() -> None:
-    """What was proposed would wait behind the full followers for ever, and with it the catalogue's leases."""
+    """What was proposed would wait behind the full followers for ever, and with it the catalog's leases."""
     world = table()
     leads = leader(world)
     for number in (1, 2, 3):
@@ -72,7 +72,7 @@ def test_a_follower_keeps_enough_to_start_again_and_catches_up() -> None:
     world.restart(full)
     world.hosts[full - 1].disk.capacity_bytes = FREE_BYTES
     world.wait(10)
-    digests = [world.node(number).replica_digests() for number in (1, 2, 3)]
+    digests = [world.node(number).replica_checksums() for number in (1, 2, 3)]
     assert digests[0] == digests[1] == digests[2]
 
 

@@ -29,7 +29,7 @@ def test_health_follows_the_quorum(world):
     world.hosts[1].kill()
     assert state() == ("", True, False)
     world.pause(3)  # its connections stay
-    assert state() == ("the catalogue's range has no quorum", True, True)
+    assert state() == ("the catalog's range has no quorum", True, True)
     world.resume(3)
     world.hosts[1].start()
     assert state() == ("", False, False)
@@ -40,7 +40,7 @@ def test_health_follows_the_quorum(world):
 
 
 def test_a_full_disk_is_not_healthy(world):
-    disk = world.node(1).body.log_disk
+    disk = world.node(1).env.log_disk
     disk.capacity_bytes -= disk.free_bytes() - 200_000
     world.wait(3)
     assert world.node(1).health.why_not_serving() == "the disk is full"

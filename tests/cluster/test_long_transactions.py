@@ -62,7 +62,7 @@ def test_K5_a_node_that_did_not_run_for_a_while_drops_nothing_of_its_own() -> No
     assert world.at(1, "SELECT k FROM t") == [(1,)]
 
 
-def test_D3_a_commit_outlasts_catalogue_leases_and_its_rows_are_read_meanwhile(
+def test_D3_a_commit_outlasts_catalog_leases_and_its_rows_are_read_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """M3: a reader waits for a moment, not for the whole commit."""

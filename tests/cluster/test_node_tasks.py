@@ -19,7 +19,7 @@ from txndb.errors import (
 )
 from txndb.ids import AttemptId, NodeId, RangeId, Timestamp
 from txndb.ranges.api import TxnMeta
-from txndb.ranges.state import Prepared, PrepareRecord
+from txndb.ranges.state import PreparedAttempt, PrepareRecord
 
 
 def end_a_task(error: Exception) -> StoreWorld:
@@ -61,14 +61,14 @@ def test_a_refusal_ends_the_task_only(kind: type[TxndbError]) -> None:
 def test_M7_a_split_between_a_recovery_and_its_first_step_ends_no_node() -> None:
     """It takes the keys of its right half from the very record."""
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
-    record = Prepared(PrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
+    record = PreparedAttempt(PrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
     record.add(0, [(b"b", b"1")])
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)
     node = node_over(world)
 
     class Leaseholder:
-        def drop_dead(self, attempt: AttemptId) -> Prepared:
+        def drop_dead(self, attempt: AttemptId) -> PreparedAttempt:
             return record
 
     async def begin() -> None:

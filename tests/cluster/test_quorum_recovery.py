@@ -36,15 +36,15 @@ def test_no_node_id_is_used_again():
     assert world.node(4).node == 4
 
 
-def test_a_range_whose_replica_here_is_hollow_is_named():
+def test_a_range_whose_replica_here_is_uninitialized_is_named():
     world = PlaceWorld(3, 2)
     node = world.node(3)
     world.until(lambda: not world.node(1).background_tasks.index.due, 3)
     world.wait(0.2)
     world.isolate(3)
-    node.store.hollow(node.store.slots[2])
+    node.store.uninitialize(node.store.slots[2])
     world.pause(3)
-    salvage = QuorumRecovery(node.body, node.engine, [1, 2])
+    salvage = QuorumRecovery(node.env, node.engine, [1, 2])
     assert [one.descriptor.range_id for one in salvage.findings()] == [1]
     assert [one.range_id for one in salvage.elsewhere()] == [2]
 
@@ -55,7 +55,7 @@ def test_no_object_id_or_hidden_key_is_used_again():
     world.sql("CREATE TABLE unheard_of (a INT)", "INSERT INTO unheard_of VALUES (1)")
     world.pause(3)
     survivor = world.node(3)
-    assert 1 in QuorumRecovery(survivor.body, survivor.engine, [1, 2]).recover()
+    assert 1 in QuorumRecovery(survivor.env, survivor.engine, [1, 2]).recover()
     for key in (NEXT_ID_KEY, ROWID_KEY):
         lost, kept = (decode_counter(mvcc.get(world.node(n).engine, key)[0]) for n in (1, 3))
         assert kept > lost

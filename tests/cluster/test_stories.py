@@ -17,7 +17,7 @@ Virtual time, no chance: what is done to the nodes and what clients say is in th
     lead n2                     it is handed all leases
     unsynced n2                 the next sync of its engine fails
     join n4 n1 n2               n4, an empty machine, asks these nodes in turn to let it join
-    wait 8                      so many seconds pass; catalogue leases last four
+    wait 8                      so many seconds pass; catalog leases last four
     nodes                       who serves, and who ended itself
 """
 

@@ -12,11 +12,11 @@ from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
 
 
-def releases(*spoken: int, joined: int = 3) -> LeaseWorld:
+def releases(*versions: int, joined: int = 3) -> LeaseWorld:
     """A cluster whose machines run programs that speak these versions."""
     world = LeaseWorld(started=0)
-    for host, version in zip(world.hosts, spoken, strict=True):
-        host.speaks = version
+    for host, version in zip(world.hosts, versions, strict=True):
+        host.binary_version = version
     for number in range(1, joined + 1):
         world.join(number)
     return world
@@ -49,7 +49,7 @@ def test_the_version_rises_when_the_last_member_runs_the_new_program() -> None:
     for number in (1, 2, 3):
         world.wait(3)
         assert in_use(world) == [1, 1, 1]
-        world.hosts[number - 1].speaks = 2
+        world.hosts[number - 1].binary_version = 2
         world.restart(number)
         assert world.at(number, f"INSERT INTO t VALUES ({number}) RETURNING k") == [(number,)]
     world.wait(5)
@@ -60,8 +60,8 @@ def test_the_version_rises_when_the_last_member_runs_the_new_program() -> None:
 
 def test_until_then_the_way_back_is_open() -> None:
     world = releases(1, 1, 1)
-    for number, speaks in ((1, 2), (2, 2), (1, 1), (2, 1)):
-        world.hosts[number - 1].speaks = speaks
+    for number, binary_version in ((1, 2), (2, 2), (1, 1), (2, 1)):
+        world.hosts[number - 1].binary_version = binary_version
         world.restart(number)
         world.wait(3)
     assert in_use(world) == [1, 1, 1]
@@ -71,7 +71,7 @@ def test_a_member_that_is_down_keeps_the_version_where_it_is() -> None:
     world = releases(1, 1, 1)
     world.hosts[2].kill()
     for number in (1, 2):
-        world.hosts[number - 1].speaks = 2
+        world.hosts[number - 1].binary_version = 2
         world.restart(number)
     world.wait(10)
     assert [world.node(number).version.in_use for number in (1, 2)] == [1, 1]
@@ -81,7 +81,7 @@ def test_afterwards_an_older_program_does_not_start_on_the_store() -> None:
     world = releases(2, 2, 2)
     host = world.hosts[2]
     host.kill()
-    host.speaks = 1
+    host.binary_version = 1
     assert refusal(world, host) == "the data directory needs cluster version 2; this program speaks 1"
 
 

@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tests.cluster.leaseworld import LeaseWorld
+from tests.fuzz.baseline import MAKE, kept
 from tests.fuzz.budget import budget
-from tests.fuzz.kept import MAKE, kept
 from tests.fuzz.test_frames import damaged
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.node import Node

@@ -16,8 +16,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.cluster.leaseworld import LeaseWorld
+from tests.fuzz.baseline import MAKE, kept
 from tests.fuzz.budget import budget
-from tests.fuzz.kept import MAKE, kept
 from txndb.cluster.wire.messages import KvRequest, decode_frame
 from txndb.ids import NodeId
 from txndb.ranges import api

@@ -1,6 +1,6 @@
 """Every SQL function, operator, cast and aggregate under hostile arguments gives a value or an error of SQL, and soon.
 
-An exception of another kind would end the client's connection; a long call would stop the node, whose brain is one
+An exception of another kind would end the client's connection; a long call would stop the node, whose core is one
 thread. The arguments are the ends of every type's range, empty and long texts, and templates that ask for much.
 """
 
@@ -141,7 +141,7 @@ VALUES: Final[dict[str, tuple[str, ...]]] = {
 _POLYMORPHIC: Final = {2276: 25, 2277: 1007, 2283: 23, 2776: 25, 5077: 1700, 5078: 1231}
 _TEXT: Final = 25
 _PSEUDO: Final = (2249, 3500)
-"""Records and enumerated values have no literal without a type of the catalogue's."""
+"""Records and enumerated values have no literal without a type of the catalog's."""
 
 
 def signatures() -> Iterator[tuple[str, str, tuple[int, ...], int | None]]:

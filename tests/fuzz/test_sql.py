@@ -85,7 +85,7 @@ def mutate(rng: Random, sql: str = "") -> str:
 
 
 def contents(database: Database) -> dict[bytes, bytes]:
-    """Everything committed: rows, indexes and the catalogue."""
+    """Everything committed: rows, indexes and the catalog."""
     newest = ((key, versions[-1][1]) for key, versions in database.kv.data.items())
     return {key: value for key, value in newest if value is not None and not key.startswith(_COUNTERS)}
 

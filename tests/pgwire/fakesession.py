@@ -113,7 +113,7 @@ class FakeSession:
     def attach(self, client, on_end) -> None:
         self.client = client
 
-    def give_long_answers(self) -> None:
+    def enable_streaming(self) -> None:
         pass
 
     async def simple(self, sql: str) -> AsyncIterator[Result]:
@@ -237,7 +237,7 @@ class FakeSession:
         if self.status == "T":
             self.status = "E"
 
-    def idle_bound(self) -> tuple[float, TxndbError] | None:
+    def idle_timeout(self) -> tuple[float, TxndbError] | None:
         return None
 
     def cancel(self) -> None:

@@ -107,7 +107,7 @@ def test_statement_timeout_ends_a_lock_wait_with_57014(table: str) -> None:
         holder.commit()
 
 
-def test_statement_timeout_ends_a_commit_that_waits_for_older_users_of_the_catalogue(table: str) -> None:
+def test_statement_timeout_ends_a_commit_that_waits_for_older_users_of_the_catalog(table: str) -> None:
     with psycopg.connect(table) as older, psycopg.connect(table, autocommit=True) as ddl:
         older.execute("SELECT v FROM waits WHERE k = 1 FOR UPDATE")
         ddl.execute("SET statement_timeout = '100ms'")

@@ -10,7 +10,7 @@ Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent,
     time MS [quiet]            let MS pass; deadlines are met, messages delivered at once ("quiet": they wait)
     campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N
     learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
-    hollow N                   N gives its state up
+    uninitialize N             N gives its state up
     silently COMMAND …         without its trace
     snapshots fail|ok          whether snapshots arrive from now on
     isolate N | cut FROM>TO | heal | crash N | restart N | compact N INDEX
@@ -234,8 +234,8 @@ class RaftScript:
             f"index {raft.propose_config(Config(replicas(voters), raft.config.voters), self.cluster.now_us)}"
         )
 
-    def _do_hollow(self, number: str) -> None:
-        self._member(number).up.lose_state()
+    def _do_uninitialize(self, number: str) -> None:
+        self._member(number).up.discard_state()
 
     def _do_silently(self, name: str, *arguments: str) -> str:
         getattr(self, f"_do_{name}")(*arguments)

@@ -333,7 +333,7 @@ def test_terms_are_searched_by_halving() -> None:
     assert reads < 40
 
 
-def test_chance_is_only_what_is_given() -> None:
+def test_randomness_is_only_what_is_given() -> None:
     """The same chance, the same story."""
     stories = []
     for _ in range(2):

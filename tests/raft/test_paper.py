@@ -169,13 +169,13 @@ def test_election_timeouts_are_random() -> None:
     """Election timeouts are chosen randomly from a fixed interval. Reference: paper §5.2."""
     options = Options(ONE)
 
-    def deadline_us(chance: int) -> int:
+    def deadline_us(draw: int) -> int:
         config = Config((ONE, TWO))
         return Raft(
-            options, MemoryLog(), HardState(), config, 0, 0, lambda stop: chance * (stop - 1) // 4
+            options, MemoryLog(), HardState(), config, 0, 0, lambda stop: draw * (stop - 1) // 4
         ).deadline_us
 
-    deadlines = [deadline_us(chance) for chance in range(5)]
+    deadlines = [deadline_us(draw) for draw in range(5)]
     assert deadlines == sorted(set(deadlines))
     assert deadlines[0] == options.election_min_us and deadlines[-1] == options.election_max_us - 1
 

@@ -12,7 +12,7 @@ it got with each span, and age=N.
     prepare NAME anchor=K k=v …            validate NAME at=N [K|A..B …]      default: everything read
     decide NAME anchor=K at=N K K …        (first and last key of each participant)
     resolve NAME at=N K … | recover NAME anchor=K | forget NAME anchor=K | release NAME | check NAME
-    loosen NAME NUMBER [shared=K,…] [freed=K,…]
+    downgrade NAME NUMBER [shared=K,…] [freed=K,…]
     splitat KEY ID
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
     newterm [lost=N]                       another leader on the same replicated state; the last N proposals are lost
@@ -51,8 +51,8 @@ from txndb.ranges.command import GcCommand, OutcomeGcCommand, encode_command
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handover, Leaseholder
-from txndb.ranges.outputs import Answer, Lost, WakeIn
-from txndb.ranges.state import RangeState, birth_batch
+from txndb.ranges.outputs import NotifyWounded, SendResponse, WakeIn
+from txndb.ranges.state import RangeState, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
@@ -132,9 +132,9 @@ class ScriptRange:
             self.out.clear()
             for output in outputs:
                 match output:
-                    case Answer(handle, response):
+                    case SendResponse(handle, response):
                         self.script.on_answer(handle, response)
-                    case Lost(entry):
+                    case NotifyWounded(entry):
                         self.script.say(f"notice: {name_of(entry)} lost")
                     case WakeIn(delay_us):
                         self.script.wake(self, delay_us)
@@ -203,7 +203,7 @@ def format_response(response: api.Response) -> str:
             return f"rows {rows} newest={format_stamp(response.newest)}{resume}"
         case api.Prepared():
             return f"prepared bound={format_stamp(response.bound)}"
-        case api.Bounded():
+        case api.BoundFixed():
             interval = f"{response.start.decode()}..{response.end.decode()}"
             return f"bounded bound={format_stamp(response.bound)} in {interval}"
         case api.Outcome():
@@ -237,7 +237,7 @@ class RangeScript:
         replica = make_replica_id(NodeId(1), 1)
         batch = WriteBatch()
         descriptor = RangeDescriptor(RangeId(1), b"a", b"z", (replica,), 1, 2)
-        birth_batch(batch, descriptor, replica, Timestamp(0))
+        bootstrap_batch(batch, descriptor, replica, Timestamp(0))
         self.engine.write(batch)
         self.ranges: dict[int, ScriptRange] = {}
         self.spans: dict[str, list[tuple[bytes, bytes | None, bytes]]] = {}
@@ -361,7 +361,7 @@ class RangeScript:
     def _do_bound(self, command: Command) -> None:
         _, txn, _ = self._txn(command)
         at = stamp(int(command.options.get("at", "0")))
-        self._send(api.Bound(txn, command.args[1].encode(), command.options["anchor"].encode(), at))
+        self._send(api.FixBound(txn, command.args[1].encode(), command.options["anchor"].encode(), at))
 
     def _do_lockspan(self, command: Command) -> None:
         name, txn, token = self._txn(command)
@@ -373,7 +373,7 @@ class RangeScript:
         at = stamp(int(command.options["at"])) if "at" in command.options else Timestamp(0)
         self._send(api.Ingest(txn, token, self._writes(command, "age", "token", "at"), at))
 
-    def _do_loosen(self, command: Command) -> None:
+    def _do_downgrade(self, command: Command) -> None:
         _, txn, token = self._txn(command)
         shared, freed = (command.options.get(name, "").encode().split(b",") for name in ("shared", "freed"))
         self._send(api.DowngradeLocks(txn, token, int(command.args[1]), shared, freed))

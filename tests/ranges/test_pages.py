@@ -28,13 +28,13 @@ def _joined() -> tuple[mvcc.Take, Callable[[], bytes]]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reductions_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.ranges.reading.PAGE_ROWS_MAX", 4)
     rng = Random(seed)
     script = begun()
     holder, state = script.at.leaseholder, script.at.state
     monkeypatch.setattr(holder._reader, "_compile", lambda program: mvcc.ScanReducer(_joined, 4))
-    monkeypatch.setattr(holder._reader, "_shelf", shelf := PageLru(4000))
+    monkeypatch.setattr(holder._reader, "_lru", lru := PageLru(4000))
     keys = [b"k%02d" % number for number in range(40)]
     kept = 0
     for now in range(1, 600):
@@ -51,22 +51,22 @@ def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pyt
             found, newest, low = found + page.rows[0][1], max(newest, page.newest), page.resume
         assert found == b"".join(value for _, value in plain.rows)
         assert newest >= plain.max_version_ts
-        _must_be_sound(state.pages, shelf)
+        _must_be_sound(state.pages, lru)
     assert kept > 20
 
 
-def _must_be_sound(pages: PageCache, shelf: PageLru) -> None:
-    assert shelf.bytes == sum(page.size for page in shelf.pages) <= shelf.bytes_max
-    assert sorted(page.start for page in shelf.pages) == pages.starts
-    ends = sorted((page.start, page.end) for page in shelf.pages)
+def _must_be_sound(pages: PageCache, lru: PageLru) -> None:
+    assert lru.bytes == sum(page.size for page in lru.pages) <= lru.bytes_max
+    assert sorted(page.start for page in lru.pages) == pages.starts
+    ends = sorted((page.start, page.end) for page in lru.pages)
     assert all(one[1] <= other[0] for one, other in itertools.pairwise(ends))
 
 
 def test_the_page_used_last_leaves_last() -> None:
-    pages, shelf = PageCache(), PageLru(3000)
+    pages, lru = PageCache(), PageLru(3000)
     for number in range(5):
-        pages.keep(b"%d" % number, b"%d" % (number + 1), Timestamp(1), b"r" * 500, shelf)
+        pages.keep(b"%d" % number, b"%d" % (number + 1), Timestamp(1), b"r" * 500, lru)
         first = pages.at(b"0", b"9", 1)
         assert first is not None
-        shelf.use(first)
+        lru.use(first)
     assert pages.starts == [b"0", b"3", b"4"]

@@ -31,7 +31,7 @@ from txndb.ranges.command import (
     encode_command,
 )
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
-from txndb.ranges.state import RAFT_INITIAL_INDEX, RangeState, Verdict, birth_batch
+from txndb.ranges.state import RAFT_INITIAL_INDEX, RangeState, Verdict, bootstrap_batch
 from txndb.sim.broken import without
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
@@ -53,7 +53,7 @@ def meta(number: int) -> TxnMeta:
 def newborn(start: bytes = b"a", end: bytes = b"z") -> MemoryEngine:
     engine = MemoryEngine()
     batch = WriteBatch()
-    birth_batch(batch, RangeDescriptor(RangeId(1), start, end, (REPLICA,), 1, 2), REPLICA, Timestamp(0))
+    bootstrap_batch(batch, RangeDescriptor(RangeId(1), start, end, (REPLICA,), 1, 2), REPLICA, Timestamp(0))
     engine.write(batch)
     return engine
 
@@ -351,7 +351,7 @@ def anchored_at(anchors: Sequence[bytes]) -> RangeState:
     """A range where attempt n + 1 aborted at the n-th of the anchors."""
     engine = CountingEngine()
     batch = WriteBatch()
-    birth_batch(batch, RangeDescriptor(RangeId(1), b"a", b"z", (REPLICA,), 1, 2), REPLICA, Timestamp(0))
+    bootstrap_batch(batch, RangeDescriptor(RangeId(1), b"a", b"z", (REPLICA,), 1, 2), REPLICA, Timestamp(0))
     engine.write(batch)
     state = load(engine)
     aborts = [AbortCommand(TERM, 1, attempt(n + 1), anchor) for n, anchor in enumerate(anchors)]
@@ -447,10 +447,10 @@ def test_parts_are_numbered_alike_after_a_split_and_a_restart() -> None:
     assert list(running.pairs()) == list(restarted.pairs())
 
 
-@pytest.mark.parametrize(("loose", "sequence"), [(True, 2), (False, 4001)])
-def test_a_growing_table_does_not_run_out_of_replica_ids(loose: bool, sequence: int) -> None:
+@pytest.mark.parametrize(("mergeable", "sequence"), [(True, 2), (False, 4001)])
+def test_a_growing_table_does_not_run_out_of_replica_ids(mergeable: bool, sequence: int) -> None:
     moved = Config((REPLICA, make_replica_id(NodeId(2), 4000)))
-    split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), loose)
+    split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), mergeable)
     entries = [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, moved.encode()), entry(1, split)]
     right = load(newborn()).apply(entries)[-1].right
     assert right is not None and right.next_sequence == sequence

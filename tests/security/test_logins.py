@@ -24,7 +24,7 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.pgwire import frontend
 from txndb.shell.cli import main
 from txndb.tls.authority import files_of, new_client, new_node, save
-from txndb.tls.files import Identity, read_certificates
+from txndb.tls.files import CertificateChain, read_certificates
 
 pytestmark = pytest.mark.process
 drivers = pytest.mark.parametrize("driver", [client, psycopg], ids=["own", "psycopg"])
@@ -173,7 +173,7 @@ def test_psql(secured):
     not (JDBC.exists() and shutil.which("javac")), reason="needs a JDK and libpostgresql-jdbc-java"
 )
 def test_jdbc(secured, tmp_path):
-    carol = Identity.read(secured.certs / "carol.crt", secured.certs / "carol.key")
+    carol = CertificateChain.read(secured.certs / "carol.crt", secured.certs / "carol.key")
     save(tmp_path, {"carol.pk8": carol.key_bytes(Encoding.DER)})
     urls = (
         secured.url(password="wrong"),

@@ -88,10 +88,10 @@ def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
 
 def test_a_node_that_met_damage_does_not_start_again(tmp_path):
     async def meet_damage():
-        body = RealEnvironment(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
-        body.has_peers = lambda: True
-        body.fatal(CorruptionError("a block is damaged"))
-        await body.close()
+        env = RealEnvironment(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
+        env.has_peers = lambda: True
+        env.fatal(CorruptionError("a block is damaged"))
+        await env.close()
 
     data = DataDir.open(tmp_path)
     asyncio.run(meet_damage())

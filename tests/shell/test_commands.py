@@ -96,7 +96,7 @@ def test_descriptions_and_help(run: Run) -> None:
     assert [text for text in wanted if text not in shown] == []
 
 
-def test_rights_and_policies_are_listed(run: Run) -> None:
+def test_privileges_and_policies_are_listed(run: Run) -> None:
     shown, _ = run(
         "BEGIN; CREATE ROLE staff; CREATE USER ann IN ROLE staff; CREATE TABLE g (k int);"
         "GRANT SELECT, UPDATE (k) ON g TO ann; CREATE POLICY p ON g FOR SELECT USING (k > 0);\n"

@@ -17,8 +17,8 @@ from txndb.cluster.node import Node
 from txndb.encoding.keys import encode_int, encode_str, index_prefix, prefix_end
 from txndb.errors import RetryError, TxndbError
 from txndb.ids import Timestamp
-from txndb.sim.machine.host import Parts, SimBody, SqlSession
-from txndb.sim.machine.process import NodeBrain, open_node
+from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
+from txndb.sim.machine.process import NodeCore, open_node
 from txndb.txn.api import Lock, ReadView, Snapshot, Txn
 
 TABLES = {"accounts": 60, "ring": 61, "reg0": 62, "reg1": 63, "reg2": 64}
@@ -57,7 +57,7 @@ class KvSession:
         if sql.startswith("CREATE"):
             return ToyResult("CREATE", [])
         if split := re.match(r"ALTER TABLE (\w+) SPLIT AT VALUES \((\d+)\)", sql):
-            await self._node.growth.split(row_key(split[1], int(split[2])))
+            await self._node.split_queue.split(row_key(split[1], int(split[2])))
             return ToyResult("ALTER TABLE", [])
         view = self._txn or self._view
         if view is not None:
@@ -213,7 +213,7 @@ async def run_statement(view: ReadView, sql: str, params: tuple[Any, ...]) -> To
     raise AssertionError(f"not one of the workloads' statements: {sql}")
 
 
-class KvBrain(NodeBrain):
+class KvCore(NodeCore):
     """The real node with `KvSession`s."""
 
     async def new_session(self, user: str, database: str) -> SqlSession:
@@ -223,7 +223,7 @@ class KvBrain(NodeBrain):
 def kv_parts() -> Parts:
     """A world's parts with the real transaction layer and no SQL."""
 
-    async def open_brain(body: SimBody) -> KvBrain:
-        return KvBrain(await open_node(body), body)
+    async def open_core(env: SimEnvironment) -> KvCore:
+        return KvCore(await open_node(env), env)
 
-    return Parts(open_brain)
+    return Parts(open_core)

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 import txndb
 from txndb.sim.broken import BROKEN
-from txndb.sim.canaries import CANARIES, Canary, Look, catcher, hunt, judge, line_of, main
+from txndb.sim.canaries import CANARIES, Canary, SeedResult, catcher, hunt, judge, line_of, main
 from txndb.sim.cli import command
 from txndb.sim.run import Request
 from txndb.sim.world import Report
@@ -41,14 +41,14 @@ def test_a_rule_that_is_none_is_refused_with_those_there_are(program: click.Comm
 
 def test_seeds_are_counted_from_catch_to_catch() -> None:
     by = ["", "", "checker of bank", "", "a node stopped: CorruptionError"]
-    finding = judge(Canary("K1", "broken"), [Look(seed, text) for seed, text in enumerate(by)])
+    finding = judge(Canary("K1", "broken"), [SeedResult(seed, text) for seed, text in enumerate(by)])
     assert finding.distances == [3, 2] and finding.seeds == 5 and finding.median == 2.5
     assert finding.caught_by == {"checker of bank": 1, "a node stopped: CorruptionError": 1}
     assert line_of(finding) == "| K1 | broken | checker of bank, a node stopped: CorruptionError | 2.5 |"
 
 
 def test_a_canary_that_is_not_caught_says_so() -> None:
-    finding = judge(Canary("K1", "broken"), [Look(1)])
+    finding = judge(Canary("K1", "broken"), [SeedResult(1)])
     assert finding.median is None and "not caught" in line_of(finding)
 
 
@@ -60,8 +60,8 @@ def test_a_canary_that_is_not_caught_says_so() -> None:
         ("[safety, 2.0 s] election safety: n1 and n3 led range 4 in term 8", "Raft's election safety"),
         ("[safety, 2.0 s] n1 stopped itself: CorruptionError: ahead", "a node stopped: CorruptionError"),
         (
-            "[safety, 2.0 s] InternalError: catalogue leases, invariant 3: …",
-            "invariant of the catalogue leases",
+            "[safety, 2.0 s] InternalError: catalog leases, invariant 3: …",
+            "invariant of the catalog leases",
         ),
         ("[verdict, 9.0 s] race: column t.raced_1_early was …, and is gone", "columns of racing DDL"),
         ("[verdict, 9.0 s] total is 99", "checker of bank"),

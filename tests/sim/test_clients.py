@@ -11,8 +11,8 @@ import pytest
 from tests.sim.toynode import Rangeless, ToyResult
 from txndb.checkers.history import History
 from txndb.errors import OutcomeUnknownError, RetryError, TxndbError, UnavailableError
-from txndb.sim.clients import Client, ClientOptions, Manners
-from txndb.sim.machine.host import Brain, Machinery, Parts, SimBody
+from txndb.sim.clients import Client, ClientBehavior, ClientOptions
+from txndb.sim.machine.host import Core, Machinery, Parts, SimEnvironment
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.machine.network import Network, NetworkOptions
 from txndb.sim.seeds import derive
@@ -21,7 +21,7 @@ from txndb.workloads.api import RefusedError
 
 
 class Scripted(Rangeless):
-    """A brain and session in one: statements are logged, and `on` says what goes wrong at which."""
+    """A core and session in one: statements are logged, and `on` says what goes wrong at which."""
 
     def __init__(self, log: list[str], on: dict[str, list[Callable[[], None]]]) -> None:
         self.log = log
@@ -53,7 +53,7 @@ class Scripted(Rangeless):
 
 
 class Setting:
-    """One host with a scripted brain, and one client."""
+    """One host with a scripted core, and one client."""
 
     def __init__(self) -> None:
         self.loop = VirtualLoop()
@@ -61,11 +61,11 @@ class Setting:
         self.on: dict[str, list[Callable[[], None]]] = {}
         self.history = History()
 
-        async def open_brain(body: SimBody) -> Brain:
+        async def open_core(env: SimEnvironment) -> Core:
             return Scripted(self.log, self.on)
 
         network = Network(self.loop, derive(1, "net"), NetworkOptions(), Trace())
-        (self.host,) = Machinery(network, Parts(open_brain), seed=1, machines=1).hosts()
+        (self.host,) = Machinery(network, Parts(open_core), seed=1, machines=1).hosts()
         self.host.start()
         self.loop.run_until_us(1000)
         self.client = Client(
@@ -196,7 +196,7 @@ def test_what_arrives_together_with_the_hang_up_is_not_begun(setting: Setting) -
 
 
 def test_a_session_ends_after_what_runs(setting: Setting) -> None:
-    setting.client.manners = Manners(ClientOptions(hang_up=1.0), derive(4, "manners"))
+    setting.client.behavior = ClientBehavior(ClientOptions(hang_up=1.0), derive(4, "manners"))
     setting.happen("COMMIT", lambda: setting.log.append("committed"))
     setting.transact()
     assert setting.log[-3:] == ["cancel", "committed", "close"]

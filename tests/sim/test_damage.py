@@ -125,7 +125,7 @@ def _same_state(world: LeaseWorld, one: int, other: int) -> bool:
     """Whether range 1 is the same on both when both have applied the same."""
     for _ in range(500):
         if applied(world, one) == applied(world, other):
-            return world.node(one).replica_digests()[1] == world.node(other).replica_digests()[1]
+            return world.node(one).replica_checksums()[1] == world.node(other).replica_checksums()[1]
         world.wait(0.01)
     raise AssertionError("one stays behind")
 

@@ -11,7 +11,7 @@ from tests.sim.test_network import Net
 from tests.storage.logmodel import STORE_ID, TINY
 from tests.storage.test_raftlog_rules import append, flush, new_disk, open_log
 from txndb.errors import CorruptionError, StoreError
-from txndb.sim.clients import ClientOptions, Manners
+from txndb.sim.clients import ClientBehavior, ClientOptions
 from txndb.sim.machine import rot
 from txndb.sim.machine.clocks import EPOCH_US, ClockOptions, SimClock
 from txndb.sim.machine.disk import SimDisk
@@ -184,7 +184,7 @@ def test_a_client_that_hangs_up_during_commit_does_not_know() -> None:
     outcomes = set()
     for seed in range(12):  # some are answered before they lose patience
         setting = Setting()
-        setting.client.manners = Manners(ClientOptions(hang_up=1.0), Random(seed))
+        setting.client.behavior = ClientBehavior(ClientOptions(hang_up=1.0), Random(seed))
         outcomes.add(setting.transact()[-1])
         assert ("cancel" in setting.log) == (setting.history.ops[-1].type == "info")
     assert outcomes == {"ok", "info"}
@@ -192,7 +192,7 @@ def test_a_client_that_hangs_up_during_commit_does_not_know() -> None:
 
 def test_a_dawdling_client_holds_its_transaction_open() -> None:
     setting = Setting()
-    setting.client.manners = Manners(ClientOptions(dawdle=1.0, dawdle_max_us=900_000), Random(1))
+    setting.client.behavior = ClientBehavior(ClientOptions(dawdle=1.0, dawdle_max_us=900_000), Random(1))
     before_us = setting.loop.now_us
     assert setting.transact()[-1] == "ok"
     assert setting.history.ops[-1].time_us - before_us > 100_000

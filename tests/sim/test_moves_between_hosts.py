@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from txndb.cluster.members.host_clock import HostClockNode
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.options import ELSEWHERE_US, MOVED, Fault
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
@@ -33,8 +33,8 @@ def test_t1_everybody_allows_for_the_clock_of_a_node_that_moved() -> None:
     world, violation = _run()
     assert violation == ""
     for host in world.hosts:
-        assert isinstance(host.brain, NodeBrain)
-        assert host.brain.node.clock.error_bound_us >= ELSEWHERE_US
+        assert isinstance(host.core, NodeCore)
+        assert host.core.node.clock.error_bound_us >= ELSEWHERE_US
 
 
 def test_t1_a_node_that_moved_and_asks_nobody_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -43,6 +43,6 @@ def test_t1_a_node_that_moved_and_asks_nobody_is_found(monkeypatch: pytest.Monke
     async def ask_nobody(host: HostClockNode, join: list[str]) -> None:
         host.clock.placed = True
 
-    monkeypatch.setattr("txndb.cluster.members.host_clock.find_out", ask_nobody)
+    monkeypatch.setattr("txndb.cluster.members.host_clock.check_host", ask_nobody)
     monkeypatch.setattr("txndb.cluster.members.host_clock.on_reached", lambda host: None)
     assert "not ready: [1]" in _run()[1]  # the others contradict its clock

@@ -10,7 +10,7 @@ import pytest
 from tests.sim.test_network import Net
 from txndb.cluster.options import RaftOptions
 from txndb.sim.machine.network import Link, NetworkOptions
-from txndb.sim.nemesis import CATALOGUE, links
+from txndb.sim.nemesis import FAULTS, links
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.options import SHORT_LOGS, Fault, WorldOptions, draw_options
 from txndb.sim.run import NODE_PARTS, load_parts
@@ -22,7 +22,7 @@ class _Machine:
     """All that a partition asks of a host."""
 
     ready = False
-    brain = None
+    core = None
 
     def __init__(self, machine: int) -> None:
         self.machine = machine
@@ -102,7 +102,7 @@ def undisturbed() -> tuple[WorldOptions, str]:
     return options, first
 
 
-@pytest.mark.parametrize("kind", sorted(CATALOGUE))
+@pytest.mark.parametrize("kind", sorted(FAULTS))
 def test_every_fault_has_an_effect(
     kind: str, undisturbed: tuple[WorldOptions, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

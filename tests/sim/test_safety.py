@@ -9,22 +9,22 @@ import pytest
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.ids import RangeId
 from txndb.sim.machine.host import SimHost
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.safety import RaftWatch
 
 
 class _Told:
-    """A brain that says of Raft what it is told to."""
+    """A core that says of Raft what it is told to."""
 
-    def __init__(self, reigns: dict[int, int], log: dict[int, int]) -> None:
-        self._reigns = reigns
+    def __init__(self, leader_terms: dict[int, int], log: dict[int, int]) -> None:
+        self._leader_terms = leader_terms
         self.log = log
 
-    def reigns(self) -> dict[int, int]:
-        return self._reigns
+    def leader_terms(self) -> dict[int, int]:
+        return self._leader_terms
 
     def leases(self) -> list[int]:
-        return list(self._reigns)
+        return list(self._leader_terms)
 
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
         entries = [(index, term) for index, term in self.log.items() if index > after.get(7, 0)]
@@ -34,14 +34,14 @@ class _Told:
 class _Machine:
     """All of a host that the watch looks at."""
 
-    def __init__(self, machine: int, reigns: dict[int, int], log: dict[int, int]) -> None:
+    def __init__(self, machine: int, leader_terms: dict[int, int], log: dict[int, int]) -> None:
         self.machine = machine
         self.ready = True
-        self.brain: _Told | None = _Told(reigns, log)
+        self.core: _Told | None = _Told(leader_terms, log)
 
 
-def _host(machine: int, reigns: dict[int, int], log: dict[int, int]) -> SimHost:
-    return cast(SimHost, _Machine(machine, reigns, log))
+def _host(machine: int, leader_terms: dict[int, int], log: dict[int, int]) -> SimHost:
+    return cast(SimHost, _Machine(machine, leader_terms, log))
 
 
 def test_one_leader_a_term_and_one_entry_an_index_are_fine() -> None:
@@ -68,7 +68,7 @@ def test_an_index_that_was_applied_as_something_else_is_seen_after_a_restart() -
 
 def test_a_machine_without_a_process_says_nothing() -> None:
     host = _Machine(1, {7: 3}, {10: 2})
-    host.brain = None
+    host.core = None
     assert RaftWatch().look(cast(SimHost, host)) == ""
 
 
@@ -86,8 +86,8 @@ def test_a_log_that_a_snapshot_is_about_to_replace_is_not_looked_at(
     monkeypatch: pytest.MonkeyPatch, stage: str
 ) -> None:
     """Raft counts the snapshot as applied as soon as it accepts it; what the log holds was never committed, perhaps."""
-    brain = LeaseWorld().hosts[1].brain
-    assert isinstance(brain, NodeBrain)
-    assert 1 in brain.applied({})
-    monkeypatch.setattr(brain.node.store.slots[RangeId(1)], stage, object())
-    assert 1 not in brain.applied({})
+    core = LeaseWorld().hosts[1].core
+    assert isinstance(core, NodeCore)
+    assert 1 in core.applied({})
+    monkeypatch.setattr(core.node.store.slots[RangeId(1)], stage, object())
+    assert 1 not in core.applied({})

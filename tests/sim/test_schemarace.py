@@ -1,5 +1,5 @@
 """Two changes of one table, one gateway asleep: both are there, or one was refused; without the rules one undoes the
-other, and the node that slept goes on with what the catalogue was."""
+other, and the node that slept goes on with what the catalog was."""
 
 from __future__ import annotations
 
@@ -66,6 +66,6 @@ def test_a_refused_column_that_is_there_is_found() -> None:
     assert setting.check() == [f"race: column t.{refused} was refused, and is there"]
 
 
-def test_without_rule_d3_the_lease_of_who_slept_outlives_its_catalogue() -> None:
-    with pytest.raises(InternalError, match="catalogue leases, invariant 7"):
+def test_without_rule_d3_the_lease_of_who_slept_outlives_its_catalog() -> None:
+    with pytest.raises(InternalError, match="catalog leases, invariant 7"):
         Setting("D3").run()

@@ -1,4 +1,4 @@
-"""Whole worlds with a toy brain: clean when it behaves, found out when it does not, the same in every process."""
+"""Whole worlds with a toy core: clean when it behaves, found out when it does not, the same in every process."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 
 from tests.sim.toynode import toy_parts
 from txndb.sim.cli import command
-from txndb.sim.nemesis import CATALOGUE
+from txndb.sim.nemesis import FAULTS
 from txndb.sim.options import (
     CATEGORIES,
     EVENT_FAULTS,
@@ -31,7 +31,7 @@ def _run(seed: int, bug: str = "", workload: str = "", faults: str = "all", seco
 
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.parametrize("seed", [1, 2])
-def test_a_correct_brain_passes_under_all_faults(seed: int, workload: str) -> None:
+def test_a_correct_core_passes_under_all_faults(seed: int, workload: str) -> None:
     report = _run(seed, workload=workload, seconds=6.0)
     assert report.violation == ""
     assert report.ok
@@ -50,7 +50,7 @@ def test_a_correct_brain_passes_under_all_faults(seed: int, workload: str) -> No
         ("stale-read", "register", "not linearizable"),
     ],
 )
-def test_a_wrong_brain_is_found_out(bug: str, workload: str, finding: str) -> None:
+def test_a_wrong_core_is_found_out(bug: str, workload: str, finding: str) -> None:
     seen = []
     for seed in range(1, 7):
         seen.append(_run(seed, bug, workload, faults="none", seconds=3).violation)
@@ -87,9 +87,9 @@ def test_faults_are_drawn_only_from_the_categories_asked_for() -> None:
     assert all(5 < count < 55 for count in used.values()), used
 
 
-def test_every_fault_that_may_be_drawn_is_in_the_catalogue_and_drawn() -> None:
+def test_every_fault_that_may_be_drawn_is_in_the_catalog_and_drawn() -> None:
     drawn = {kind for seed in range(400) for kind in draw_options(seed, sql=True).fault_kinds}
-    assert sorted(drawn) == sorted(CATALOGUE)
+    assert sorted(drawn) == sorted(FAULTS)
 
 
 def _command(*argv: str) -> Result:

@@ -1,4 +1,4 @@
-"""A toy brain for the simulator's own tests: all "nodes" share one SQLite database behind one lock.
+"""A toy core for the simulator's own tests: all "nodes" share one SQLite database behind one lock.
 
 It is strictly serializable by construction, speaks enough SQL for the workloads, sends frames so that the network has
 something to carry, and can be told to go wrong (`bug`), so that the checkers have something to find:
@@ -20,7 +20,7 @@ import msgspec
 
 from txndb.errors import InternalError, OutcomeUnknownError, RetryError
 from txndb.ids import NodeId
-from txndb.sim.machine.host import Parts, SimBody
+from txndb.sim.machine.host import Parts, SimEnvironment
 from txndb.sim.machine.loop import Incarnation
 from txndb.storage.engine import WriteBatch
 
@@ -105,7 +105,7 @@ class ToySession:
             result = self._run(self.db.sql, sql, params)
             self._end("COMMIT")
             return result
-        if self.node.body.rand.randrange(50) == 0 and self.db.bug != "lost-update":
+        if self.node.env.rand.randrange(50) == 0 and self.db.bug != "lost-update":
             raise RetryError("the toy wants you to try again")
         if word != "SELECT":
             self._written.append((sql, tuple(params)))
@@ -150,7 +150,7 @@ class ToySession:
             self.db.owner = None
             if self.db.bug == "stale-read" and self.db.old is None:
                 self.db.old = self.db.copy(self.db)
-        if word == "COMMIT" and written and self.node.body.rand.randrange(100) == 0:
+        if word == "COMMIT" and written and self.node.env.rand.randrange(100) == 0:
             raise OutcomeUnknownError("the toy does not tell")
         return ToyResult(word, [])
 
@@ -164,7 +164,7 @@ class ToySession:
 
 
 class Rangeless:
-    """What the simulator asks of a brain (`txndb.sim.machine.host.Brain`) that has no ranges, nor anything else to
+    """What the simulator asks of a core (`txndb.sim.machine.host.Core`) that has no ranges, nor anything else to
     look at."""
 
     async def close(self) -> None:
@@ -197,7 +197,7 @@ class Rangeless:
     def raft_logs(self) -> dict[int, dict[int, tuple[int, bytes]]]:
         return {}
 
-    def reigns(self) -> dict[int, int]:
+    def leader_terms(self) -> dict[int, int]:
         return {}
 
     def leases(self) -> list[int]:
@@ -206,7 +206,7 @@ class Rangeless:
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
         return {}
 
-    def replica_digests(self) -> dict[int, tuple[int, bytes]]:
+    def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
         return {}
 
     def pending(self) -> list[str]:
@@ -214,36 +214,36 @@ class Rangeless:
 
 
 class ToyNode(Rangeless):
-    def __init__(self, body: SimBody, db: ToyDatabase) -> None:
-        self.body = body
+    def __init__(self, env: SimEnvironment, db: ToyDatabase) -> None:
+        self.env = env
         self.db = db
-        self.number = NodeId(body.host.machine)
+        self.number = NodeId(env.host.machine)
         self.peers_up: dict[NodeId, bool] = {}
-        self.engine = body.open_engine()
+        self.engine = env.open_engine()
         self.frames = 0
 
     async def start(self, join: list[str], advertise: str) -> None:
-        self.body.transport.start(self.number, 1, b"toy", self)
+        self.env.transport.start(self.number, 1, b"toy", self)
         for address in join:
-            answer = await self.body.transport.call(address, "join", advertise.encode(), 5_000_000)
+            answer = await self.env.transport.call(address, "join", advertise.encode(), 5_000_000)
             assert answer == b"welcome " + advertise.encode()
         for machine in range(1, 8):
-            self.body.transport.set_address(NodeId(machine), f"10.0.0.{machine}:7000")
-        await self.body.engine_io.run(self.engine.sync)
+            self.env.transport.set_address(NodeId(machine), f"10.0.0.{machine}:7000")
+        await self.env.engine_io.run(self.engine.sync)
 
     async def new_session(self, user: str, database: str) -> ToySession:
         assert (user, database) == ("root", "defaultdb")
-        return ToySession(self, self.body.incarnation)
+        return ToySession(self, self.env.incarnation)
 
     def validate(self) -> None:
         assert all(isinstance(up, bool) for up in self.peers_up.values())
 
-    def replica_digests(self) -> dict[int, tuple[int, bytes]]:
+    def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
         return {1: (0, b"same")} if self.number <= 3 else {}
 
     def tell(self, payload: bytes) -> None:
         for peer in sorted(self.peers_up):
-            self.body.transport.send(peer, payload)
+            self.env.transport.send(peer, payload)
 
     # --- Receiver
 
@@ -273,10 +273,10 @@ def toy_parts(bug: str = "") -> Parts:
     """A world's parts with the toy inside."""
     db = ToyDatabase(bug)
 
-    async def open_brain(body: SimBody) -> ToyNode:
-        return ToyNode(body, db)
+    async def open_core(env: SimEnvironment) -> ToyNode:
+        return ToyNode(env, db)
 
-    return Parts(open_brain)
+    return Parts(open_core)
 
 
 def torn_parts() -> Parts:

@@ -158,7 +158,7 @@ class FakeTxn:
         self.done = False
         self.sealed = False
         self.newest = self.newest_locked = Timestamp(0)
-        self.attempt, self.patient, self.asking = age[1], False, 0
+        self.attempt, self.no_wound, self.asking = age[1], False, 0
         self.lock_wait_us = 0
         self.not_after: int | None = None
 
@@ -238,10 +238,10 @@ class FakeTxn:
     def lock_mark(self) -> tuple[int, int]:
         return len(self.locked), 0
 
-    async def loosen(self, mark: tuple[int, int]) -> None:
+    async def downgrade_locks(self, mark: tuple[int, int]) -> None:
         self.locked.update((key, Lock.SHARED) for key in list(self.locked)[mark[0] :])
 
-    def glance(self, *, at_once: bool = False) -> FakeTxn:
+    def unlocked_view(self, *, at_once: bool = False) -> FakeTxn:
         return self
 
     @property

@@ -29,7 +29,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
         yield a, b
 
 
-def test_a_function_that_another_calls_is_in_use_also_by_a_kept_plan(pair: Pair) -> None:
+def test_a_function_that_another_calls_is_in_use_also_by_a_cached_plan(pair: Pair) -> None:
     a, b = pair
     run(b, "SET lock_timeout = '50ms'; SELECT fee()")
     b.commit()

@@ -60,7 +60,7 @@ def descriptor(range_id: int, start: bytes, end: bytes, generation: int = 1) -> 
 
 @dataclass
 class Lease:
-    """A catalogue lease: between which timestamps a transaction may commit."""
+    """A catalog lease: between which timestamps a transaction may commit."""
 
     not_before: Timestamp
     not_after: Timestamp
@@ -132,7 +132,7 @@ class Leaseholders:
                 return [(request.anchor, None)]
             case api.Resolve():
                 return [(request.keys[0], None)]
-            case api.Release() | api.Bound():
+            case api.Release() | api.FixBound():
                 return [(request.key, None)]
             case api.LockSpan():
                 return [(request.start, request.end)]
@@ -160,8 +160,8 @@ class Leaseholders:
                 return api.Outcome(api.COMMITTED, request.candidate, [])
             case api.Prepare():
                 return api.Prepared(UNBOUNDED if request.staged else request.candidate)
-            case api.Bound():
-                return api.Bounded(request.candidate, here.start, here.end)
+            case api.FixBound():
+                return api.BoundFixed(request.candidate, here.start, here.end)
             case api.LockSpan():
                 return api.Values(request.token or token, [], Timestamp(0))
             case api.Ingest():

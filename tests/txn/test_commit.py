@@ -154,7 +154,7 @@ def test_K5_an_abort_whose_anchor_is_away_keeps_no_locks_elsewhere() -> None:
     assert "Release r3" in run(story).holders.log
 
 
-@pytest.mark.parametrize(("version", "then"), [(1, ["Decide r1"]), (2, ["Bound r1", "Decide r1"])])
+@pytest.mark.parametrize(("version", "then"), [(1, ["Decide r1"]), (2, ["FixBound r1", "Decide r1"])])
 def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
     monkeypatch: pytest.MonkeyPatch, version: int, then: list[str]
 ) -> None:
@@ -198,8 +198,8 @@ def test_R5_behind_a_part_that_moved_every_later_part_is_grouped_anew(
 # -- transactions that wrote nothing ---------------------------------------------------------------------------
 
 
-def test_D1_a_transaction_that_wrote_nothing_obeys_its_catalogue_lease() -> None:
-    """It read with a catalogue that may have been changed since."""
+def test_D1_a_transaction_that_wrote_nothing_obeys_its_catalog_lease() -> None:
+    """It read with a catalog that may have been changed since."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -267,11 +267,11 @@ def test_a_bulk_load_locks_page_by_page_and_lets_others_run_between(monkeypatch:
                 turns.append(len(gateway.holders.log))
                 await asyncio.sleep(0)
 
-        beside = asyncio.ensure_future(other())
+        committing_attempt = asyncio.ensure_future(other())
         await asyncio.sleep(0)
         txn = gateway.begin()
         await txn.get([b"a", b"b", b"c", b"d", b"e"], Lock.EXCLUSIVE)
-        beside.cancel()
+        committing_attempt.cancel()
         assert turns == [0, 1, 2]
         await txn.rollback()
 

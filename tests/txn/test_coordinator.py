@@ -556,7 +556,7 @@ def test_R3_resolves_go_on_until_the_intervals_cover_every_key() -> None:
     assert log[log.index("Decide r1") + 1 :] == ["Resolve r2 p", "Resolve r2 s", "Resolve r3 s", "Forget r1"]
 
 
-def test_D1_the_final_c_obeys_the_catalogue_lease() -> None:
+def test_D1_the_final_c_obeys_the_catalog_lease() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
@@ -758,7 +758,7 @@ def test_others_run_between_the_pages_of_a_scan_that_finds_nothing(locked: bool)
     run(story)
 
 
-def test_digests_are_asked_for_where_all_members_know_them_and_nothing_was_written() -> None:
+def test_reductions_are_asked_for_where_all_members_know_them_and_nothing_was_written() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         txn.put(b"c", b"1")

@@ -62,7 +62,7 @@ def _open_transport(index: int, target: Target, encrypted: bool) -> Transport:
     name = (target.names and target.names[index]) or host
     with ExitStack() as on_failure:
         sock = on_failure.enter_context(open_socket(target.hosts[index], target))
-        tunnel = negotiate(sock, target.protection, name) if encrypted and not host.startswith("/") else None
+        tunnel = negotiate(sock, target.tls, name) if encrypted and not host.startswith("/") else None
         on_failure.pop_all()
     return Transport(sock, tunnel)
 
@@ -132,7 +132,7 @@ class TcpDialer:
 
     async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
         """Log in to one host. sslmode `allow` and `prefer` try again in the other mode if TLS or pg_hba.conf fails."""
-        first, *second = self._target.protection.attempts
+        first, *second = self._target.tls.attempts
         try:
             return await self._log_in(index, first, settings, waiter)
         except (ssl.SSLError, OperationalError) as refusal:
@@ -153,7 +153,7 @@ class TcpDialer:
             tunnel=transport.tunnel,
         )
         parameters = {"database": target.database, **settings}
-        await wire.start(target.user, target.password, parameters, target.protection.channel_binding)
+        await wire.start(target.user, target.password, parameters, target.tls.channel_binding)
         if not _fits(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(

@@ -34,7 +34,7 @@ class Target(msgspec.Struct, frozen=True):
     shuffled: bool = False
     keepalives: bool = True
     tcp_options: tuple[tuple[str, int], ...] = ()
-    protection: TlsOptions = TlsOptions()
+    tls: TlsOptions = TlsOptions()
     names: tuple[str, ...] = ()
     """The name that each host's certificate must have, when `hostaddr` gives the addresses."""
 
@@ -90,7 +90,7 @@ def _parse_url(rest: str, scheme: str) -> Target:
         shuffled=given.get("load_balance_hosts") == "random",
         keepalives=int(given.get("keepalives", 1)) != 0,
         tcp_options=tuple(pair for pair in tcp_options.items() if pair[1]),
-        protection=TlsOptions.of(given),
+        tls=TlsOptions.of(given),
         names=_names(host_list, given),
     )
 

@@ -102,19 +102,19 @@ class TlsOptions(msgspec.Struct, frozen=True):
             context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
 
     def _identify(self, context: ssl.SSLContext) -> None:
-        from txndb.tls.files import Identity
+        from txndb.tls.files import CertificateChain
 
         if self.sslcertmode != "disable" and (own := _file(self.sslcert, "postgresql.crt")):
             key = _file(self.sslkey, "postgresql.key")
             if key is None:
                 raise FileError(f"the certificate {own} needs sslkey")
-            Identity.read(own, key, self.sslpassword).load_into(context)
+            CertificateChain.read(own, key, self.sslpassword).load_into(context)
 
 
 @lru_cache(16)
-def _cached_context(protection: TlsOptions, stamps: object) -> ssl.SSLContext:
+def _cached_context(tls: TlsOptions, stamps: object) -> ssl.SSLContext:
     """Return a cached context, because creating one costs as much as the handshake."""
-    return protection.new_context()
+    return tls.new_context()
 
 
 def _file(given: str, usual: str) -> Path | None:

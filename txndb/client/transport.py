@@ -15,19 +15,19 @@ from txndb.tls.tunnel import POSTGRESQL, Tunnel
 _HANDSHAKE_BYTES: Final = 16384
 
 
-def negotiate(sock: socket.socket, protection: TlsOptions, host: str) -> Tunnel | None:
+def negotiate(sock: socket.socket, tls: TlsOptions, host: str) -> Tunnel | None:
     """Negotiate TLS. Return None if the server has none and none is required; raise `OSError` on failure."""
-    direct = protection.sslnegotiation == "direct"
+    direct = tls.sslnegotiation == "direct"
     if not direct:
         sock.sendall(frontend.ssl_request())
         answer = _receive(sock, 1)  # Read only one byte: anything after it must come through TLS.
-        if answer == b"N" and not protection.required:
+        if answer == b"N" and not tls.required:
             return None
         if answer == b"N":
-            raise ConnectionError(f"the server has no TLS, and sslmode={protection.sslmode} demands it")
+            raise ConnectionError(f"the server has no TLS, and sslmode={tls.sslmode} demands it")
         if answer != b"S":
             raise ssl.SSLError(0, "the server answered the request for TLS with an error")
-    tunnel = protection.tunnel(host)
+    tunnel = tls.tunnel(host)
     received = b""
     while not tunnel.handshake(received):
         sock.sendall(tunnel.take_output())

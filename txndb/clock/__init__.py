@@ -21,7 +21,7 @@ from txndb.ids import LOGICAL_BITS, LOGICAL_MASK, Timestamp
 
 
 class TimeSource(Protocol):
-    """What a body gives: physical time, a suspend-counting monotonic clock, and the node's own error."""
+    """The environment's clocks: physical time, a suspend-counting monotonic clock, and the node's own error."""
 
     def wall_us(self) -> int:
         """Microseconds since the Unix epoch by this node's clock."""

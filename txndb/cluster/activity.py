@@ -28,7 +28,7 @@ LOCKS_SEEN: Final = 256
 """How many of a transaction's locks in one range are examined to find the tables that it has locked."""
 
 
-class Question(msgspec.Struct, frozen=True):
+class ActivityRequest(msgspec.Struct, frozen=True):
     """A request for a node's activity or, with `process_id`, a signal. It names its target, as addresses get reused."""
 
     cluster_id: bytes
@@ -67,9 +67,9 @@ class ActivityCollector:
         node = self._node
 
         async def ask(peer: Member) -> T | None:
-            question = _encode(Question(node.identity.cluster_id, peer.node, process_id, terminate))
+            question = _encode(ActivityRequest(node.identity.cluster_id, peer.node, process_id, terminate))
             try:
-                said = await node.body.transport.call(peer.address, METHOD, question, CALL_TIMEOUT_US)
+                said = await node.env.transport.call(peer.address, METHOD, question, CALL_TIMEOUT_US)
                 return msgspec.msgpack.decode(said, type=answer)
             except (TxndbError, msgspec.DecodeError):
                 return None
@@ -79,7 +79,7 @@ class ActivityCollector:
 
     def on_call(self, payload: bytes) -> bytes:
         """Answer another node's request."""
-        question = msgspec.msgpack.decode(payload, type=Question)
+        question = msgspec.msgpack.decode(payload, type=ActivityRequest)
         if (question.cluster_id, question.to) != (self._node.identity.cluster_id, self._node.node):
             raise UnavailableError("another node is here now")
         if question.process_id is None:

@@ -71,8 +71,8 @@ ASK_AGAIN_US: Final = 300_000
 ACQUIRE_ATTEMPTS_MAX: Final = 100
 USERS_POLL_S: Final = 0.002
 NUMBER_MAX: Final = 1 << 62
-WAITED_FOR_USERS: Final = "It waited for older transactions that use the catalogue as it is."
-CHANGED: Final = "the catalogue changed under it"
+WAITED_FOR_USERS: Final = "It waited for older transactions that use the catalog as it is."
+CHANGED: Final = "the catalog changed under it"
 ASK_FIRST_US: Final = 10_000
 CHECK_TURNS: Final = 50
 """A waiting DDL validates its locks once in this many polls, as that costs a request to every range it locked."""
@@ -101,17 +101,17 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=1):
     incarnation: int
 
 
-class Returned(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class LeasesReturned(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The reply that leases were returned, and that none of their users ends above `used_ts`."""
 
     request: int
     used_ts: Timestamp
 
 
-class Change(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class ChangeNotice(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """A notice that a DDL of this age is about to change the objects in `uses`. Unless `last` is set, it only asks
-    whether the DDL would have to wait, and `InUse` replies. Otherwise leases up to `number` end for these objects, and
-    `Returned` replies (D9)."""
+    whether the DDL would have to wait, and `InUseReply` replies. Otherwise leases up to `number` end for these objects,
+    and `LeasesReturned` replies (D9)."""
 
     request: int
     number: int
@@ -122,7 +122,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag=3):
     last: bool
 
 
-class InUse(msgspec.Struct, frozen=True, array_like=True, tag=4):
+class InUseReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """The reply that says whether an older transaction uses any of the objects."""
 
     request: int
@@ -131,9 +131,9 @@ class InUse(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_row = msgspec.msgpack.Decoder(LeaseRow).decode
-_decode_message: Callable[[bytes], Revoke | Returned | Change | InUse] = msgspec.msgpack.Decoder(
-    Revoke | Returned | Change | InUse
-).decode
+_decode_message: Callable[[bytes], Revoke | LeasesReturned | ChangeNotice | InUseReply] = (
+    msgspec.msgpack.Decoder(Revoke | LeasesReturned | ChangeNotice | InUseReply).decode
+)
 
 
 class HeldLease:
@@ -200,9 +200,9 @@ class UserLease(CatalogLease):
         return bool(ended) and self.leases.latest() > self._used_until(self.held)
 
     def is_usable(self) -> bool:
-        return self.saw_the_same() and self.leases.latest() <= self.not_after
+        return self.read_set_is_current() and self.leases.latest() <= self.not_after
 
-    def saw_the_same(self) -> bool:
+    def read_set_is_current(self) -> bool:
         """Return whether no look-up in an earlier version found an object that has changed since."""
         return all(noted.isdisjoint(changed) for noted, changed in self.earlier)
 
@@ -226,7 +226,7 @@ class UserLease(CatalogLease):
         for uses, catalog in self.planned.items():
             if catalog is not self.catalog and not uses.isdisjoint(write_set(catalog, self.catalog)):
                 raise InternalError(
-                    f"catalogue leases, invariant 8: {self.age} goes on in version {self.version}, which has changed "
+                    f"catalog leases, invariant 8: {self.age} goes on in version {self.version}, which has changed "
                     f"what it used in version {catalog.version}"
                 )
 
@@ -241,7 +241,7 @@ class NodeLeases:
         self._shortest_us = node.options.catalog_lease_us
         self.used_ts = Timestamp(0)
         """The highest timestamp of a user that did no commit wait, or whose outcome is unknown (D4)."""
-        self._asked_back = 0
+        self._revoked_up_to = 0
         """The highest lease number that was revoked (D5)."""
         self._superseded: WeakKeyDictionary[HeldLease, dict[UserLease, None]] = WeakKeyDictionary()
         """Unexpired leases on earlier versions, under which snapshots may use unchanged objects (D9). They get no new
@@ -249,7 +249,7 @@ class NodeLeases:
         self._changing: dict[LookupKey, tuple[int, Timestamp]] = {}
         """For each object that DDL changes, the highest lease number that ends for it, and when. This includes a lease
         that is still being acquired (D5)."""
-        self._leaving: list[HeldLease] = []
+        self._draining: list[HeldLease] = []
         """Revoked leases that still have users, or snapshots that could still fix their timestamp."""
         self._revoking: dict[Age, None] = {}
         """This node's DDL transactions that wait for leases to return. Their own leases need no renewal."""
@@ -284,7 +284,7 @@ class NodeLeases:
         held = self._held
         if held is None or self._stopping:
             return None
-        wall_us = self._node.body.time.wall_us()
+        wall_us = self._node.env.time.wall_us()
         if physical_us(held.not_after) - wall_us < self._lease_us // 4:
             return None
         held.used_us = wall_us
@@ -299,10 +299,10 @@ class NodeLeases:
             lease = self.cached(age)
             if lease is not None:
                 return lease
-            self._must_go_on()
+            self._check_not_stopping()
             await self._acquisition(age)
 
-    def _must_go_on(self) -> None:
+    def _check_not_stopping(self) -> None:
         if self._stopping:
             raise UnavailableError("the node is stopping")
 
@@ -313,7 +313,7 @@ class NodeLeases:
         before = lease.held
         number = before.number
         while lease.held is before and before.number == number and self._held in (before, None):
-            self._must_go_on()
+            self._check_not_stopping()
             await self._acquisition(lease.age)
         if lease.age is None:
             found = await self.acquire(None, self._node.snapshot())
@@ -346,27 +346,27 @@ class NodeLeases:
         if self._stopping:
             return
         self._forget_superseded()
-        oldest = self._oldest_leaving()
+        oldest = self._oldest_draining_user()
         if oldest is not None and (self._acquiring is None or self._is_older(oldest)):
             self._restart_acquiring(oldest)
         held = self._held
         if held is None or self._acquiring is not None:
             return
-        in_use = bool(held.users) or self._node.body.time.wall_us() - held.used_us < self._lease_us
+        in_use = bool(held.users) or self._node.env.time.wall_us() - held.used_us < self._lease_us
         if (in_use and self._ends_soon(held)) or held.ended:
             self._start_acquiring(None)
 
     def _ends_soon(self, lease: HeldLease) -> bool:
-        return physical_us(lease.not_after) - self._node.body.time.wall_us() < self._lease_us // 2
+        return physical_us(lease.not_after) - self._node.env.time.wall_us() < self._lease_us // 2
 
-    def _oldest_leaving(self) -> Age | None:
+    def _oldest_draining_user(self) -> Age | None:
         """Return the age of the oldest user of a revoked lease that expires soon, or of a lease whose renewal is
         overdue because a younger DDL blocks it."""
-        leases = [lease for lease in self._leaving if self._ends_soon(lease)]
+        leases = [lease for lease in self._draining if self._ends_soon(lease)]
         held = self._held
         if (
             held is not None
-            and physical_us(held.not_after) - self._node.body.time.wall_us() < self._lease_us // 4
+            and physical_us(held.not_after) - self._node.env.time.wall_us() < self._lease_us // 4
         ):
             leases.append(held)
         ages = [user.age for lease in leases for user in lease.users if user.age is not None]
@@ -398,7 +398,7 @@ class NodeLeases:
         if isinstance(error, RetryError | UnavailableError | OutcomeUnknownError):
             # An unknown outcome concerns only the acquisition, because the statement has sent nothing yet.
             raise UnavailableError(
-                "no catalogue lease could be taken", detail=error.message, hint="Range 1 must have a quorum."
+                "no catalog lease could be taken", detail=error.message, hint="Range 1 must have a quorum."
             )
         if error is not None:
             raise error
@@ -413,7 +413,7 @@ class NodeLeases:
         return self._start_acquiring(age)
 
     def _start_acquiring(self, age: Age | None) -> asyncio.Task[None]:
-        task: asyncio.Task[None] = self._node.spawn(self._acquire(age), "catalogue lease")
+        task: asyncio.Task[None] = self._node.spawn(self._acquire(age), "catalog lease")
         self._acquiring, self._acquiring_age = task, age
         self._begun_age = self._oldest_waiter = None
         task.add_done_callback(self._on_acquired)
@@ -438,9 +438,9 @@ class NodeLeases:
             try:
                 await self._install(row, version, at)
             except SnapshotTooOldError as error:
-                raise RetryError("its outcome came too late to read the catalogue as of then") from error
+                raise RetryError("its outcome came too late to read the catalog as of then") from error
 
-        exhausted_message = "the catalogue stayed locked"
+        exhausted_message = "the catalog stayed locked"
         await run(
             node, take, age=own_age, attempts_max=ACQUIRE_ATTEMPTS_MAX, exhausted_message=exhausted_message
         )
@@ -449,11 +449,11 @@ class NodeLeases:
         node = self._node
         (version,) = await txn.get([VERSION_KEY], Lock.SHARED)
         if version is None:
-            raise InternalError("the catalogue has no version row: the cluster was not bootstrapped")
+            raise InternalError("the catalog has no version row: the cluster was not bootstrapped")
         key = lease_key(node.node)
         (old,) = await txn.get([key], Lock.EXCLUSIVE)
         before = _decode_row(old) if old is not None else LeaseRow(0, Timestamp(0))
-        expiry = make_timestamp(node.body.time.wall_us() + self._lease_us)
+        expiry = make_timestamp(node.env.time.wall_us() + self._lease_us)
         if before.incarnation != node.incarnation:
             # The previous process's commits may succeed up to that expiry, so returns must cover it (invariant 4).
             self.used_ts = max(self.used_ts, before.expiry)
@@ -465,48 +465,48 @@ class NodeLeases:
         """Install a lease whose acquisition committed at `at`, unless it was revoked meanwhile (D5)."""
         if version > self._found[0]:
             self._found = (version, row.number)
-        if self._is_settled(row, version):
+        if self._needs_no_new_lease(row, version):
             return
         known = self._newest[0] if self._newest is not None else None
         catalog = await self._load(SnapshotReads(self._node, at), version, known)
         if self._newest is None or version > self._newest[0].version:
             self._newest = (catalog, at)
-        if self._was_asked_back(row.number):
+        if self._was_revoked(row.number):
             return
         # Another acquisition may have finished meanwhile, and DDL must still find its lease's users (D2).
-        if self._is_settled(row, version):
+        if self._needs_no_new_lease(row, version):
             return
         self._installed = row.number
         self.acquired_count += 1
         before, self._held = self._held, HeldLease(catalog, row.number, at, row.expiry)
-        self._end_what_changes(self._held)
+        self._end_for_changes(self._held)
         if before is not None:
             self._superseded[before] = before.users
             self._carry_over(before, self._held)
 
-    def _was_asked_back(self, number: int) -> bool:
+    def _was_revoked(self, number: int) -> bool:
         """Return whether a lease was revoked during its acquisition, so that it must never be used (D5)."""
-        return number <= self._asked_back
+        return number <= self._revoked_up_to
 
-    def _is_settled(self, row: LeaseRow, version: int) -> bool:
+    def _needs_no_new_lease(self, row: LeaseRow, version: int) -> bool:
         """Return whether an acquisition needs no new lease, because a later one is in use or it is a renewal."""
         if row.number <= self._installed:
             return True  # its outcome was learned late
         held = self._held
         if held is None:
-            held = next((lease for lease in self._leaving if lease.catalog.version == version), None)
+            held = next((lease for lease in self._draining if lease.catalog.version == version), None)
         if held is None or held.catalog.version != version:
             return False
-        if row.number > self._asked_back:
+        if row.number > self._revoked_up_to:
             held.number, held.not_after = row.number, row.expiry
             self._installed = row.number
-            self._end_what_changes(held)
-            if held in self._leaving:  # the DDL that revoked it has lost (invariant 6)
-                self._leaving.remove(held)
+            self._end_for_changes(held)
+            if held in self._draining:  # the DDL that revoked it has lost (invariant 6)
+                self._draining.remove(held)
                 self._held = held
         return True
 
-    def _end_what_changes(self, lease: HeldLease) -> None:
+    def _end_for_changes(self, lease: HeldLease) -> None:
         """End a lease for the changed objects if it was acquired before the DDL ended, however late that is learned
         (D5). A lease acquired afterwards is unrestricted."""
         self._changing = {use: found for use, found in self._changing.items() if found[0] >= lease.number}
@@ -537,50 +537,50 @@ class NodeLeases:
             if key not in self._returning:
                 self._returning[key] = None
                 self._node.spawn(self._answer(sender, message), "return lease")
-        elif isinstance(message, Change):
+        elif isinstance(message, ChangeNotice):
             self._on_change(sender, message)
         else:
             found = self._answers.get(message.request)
             if found is not None and found[0] == sender and not found[1].done():
-                older = isinstance(message, InUse) and message.older
-                used_ts = message.used_ts if isinstance(message, Returned) else Timestamp(0)
+                older = isinstance(message, InUseReply) and message.older
+                used_ts = message.used_ts if isinstance(message, LeasesReturned) else Timestamp(0)
                 found[1].set_result(ANY_TIME_MAX if older else used_ts)
 
-    def _on_change(self, sender: NodeId, message: Change) -> None:
+    def _on_change(self, sender: NodeId, message: ChangeNotice) -> None:
         if message.incarnation != self._node.incarnation:
             return  # the previous process's lease has to expire (invariant 4)
         key = (sender, message.request)
         if not message.last:
             older = self._has_older(frozenset(message.uses), (message.age_ts, message.age_id), None)
-            self._node.send_session(sender, _encode(InUse(message.request, older)))
+            self._node.send_session(sender, _encode(InUseReply(message.request, older)))
         elif key not in self._returning:
             self._returning[key] = None
             self._node.spawn(self._answer(sender, message), "end what changes")
 
-    async def _answer(self, sender: NodeId, message: Revoke | Change) -> None:
+    async def _answer(self, sender: NodeId, message: Revoke | ChangeNotice) -> None:
         age = (message.age_ts, message.age_id)
         try:
-            if isinstance(message, Change):
+            if isinstance(message, ChangeNotice):
                 used_ts = await self._end_uses(message.number, age, None, frozenset(message.uses))
             else:
-                used_ts = await self._give_back(message.number, age, None)
-            self._node.send_session(sender, _encode(Returned(message.request, used_ts)))
+                used_ts = await self._return_leases(message.number, age, None)
+            self._node.send_session(sender, _encode(LeasesReturned(message.request, used_ts)))
         finally:
             self._returning.pop((sender, message.request), None)
 
-    async def _give_back(self, number: int, age: Age, ddl: Transaction | None) -> Timestamp:
+    async def _return_leases(self, number: int, age: Age, ddl: Transaction | None) -> Timestamp:
         """Return leases up to `number`: wound younger users that have not sent their commit, and await the rest
         (D2)."""
-        self._asked_back = max(self._asked_back, number)
-        if self._held is not None and self._held.number <= self._asked_back:
-            self._leaving.append(self._held)
+        self._revoked_up_to = max(self._revoked_up_to, number)
+        if self._held is not None and self._held.number <= self._revoked_up_to:
+            self._draining.append(self._held)
             self._held = None
-        for lease in [lease for lease in self._superseded if lease.number <= self._asked_back]:
-            self._leaving.append(lease)
+        for lease in [lease for lease in self._superseded if lease.number <= self._revoked_up_to]:
+            self._draining.append(lease)
             del self._superseded[lease]
         used_ts = await self._unused(number, age, ddl, None)
         self._cap(number, used_ts)
-        self._leaving = [lease for lease in self._leaving if lease.number > number]
+        self._draining = [lease for lease in self._draining if lease.number > number]
         return used_ts
 
     async def _unused(
@@ -589,12 +589,12 @@ class NodeLeases:
         """Wait until these objects (None: all) have no user under a lease up to `number`. Return the highest timestamp
         at which they may have been used (D4)."""
         turns = 0
-        since_us = self._node.body.time.monotonic_us()
+        since_us = self._node.env.time.monotonic_us()
         while self._is_blocked(number, age, ddl, uses):
             await asyncio.sleep(USERS_POLL_S)
             turns += 1
             if ddl is not None and turns % CHECK_TURNS == 0:
-                self._must_not_wait_longer(ddl, since_us)
+                self._check_lock_timeout(ddl, since_us)
                 await ddl.check()
         clock = self._node.clock
         return max(clock.latest(), clock.now(), self.used_ts)
@@ -626,7 +626,7 @@ class NodeLeases:
     def _leases(self, number: int) -> list[HeldLease]:
         """Return the leases up to `number` that may still be in use."""
         held = [] if self._held is None else [self._held]
-        return [lease for lease in (*held, *self._leaving, *self._superseded) if lease.number <= number]
+        return [lease for lease in (*held, *self._draining, *self._superseded) if lease.number <= number]
 
     def _has_older(self, uses: frozenset[LookupKey], age: Age, ddl: Transaction | None) -> bool:
         """Return whether the DDL must wait for an older user of these objects. Lists are excluded, because a reader of
@@ -643,7 +643,7 @@ class NodeLeases:
 
     def _cap(self, number: int, used_ts: Timestamp) -> None:
         """Cap the returned leases, so that their users commit no later than the timestamp reported to the DDL (D4)."""
-        for lease in self._leaving:
+        for lease in self._draining:
             if lease.number <= number:
                 lease.not_after = min(lease.not_after, used_ts)
 
@@ -651,7 +651,7 @@ class NodeLeases:
         """Give up the lease at a graceful stop, so that no DDL waits for its expiry. This ends its users and shortens
         the lease row. It is best effort, with a timeout."""
         self._stopping = True
-        giving = self._node.spawn(self._give_up(), "giving the catalogue lease up")
+        giving = self._node.spawn(self._give_up(), "giving the catalog lease up")
         try:
             # Cancelling would wait for a commit in flight. The task ends with the node at the latest.
             await asyncio.wait_for(asyncio.shield(giving), CATALOG_LEASE_GIVE_UP_S)
@@ -664,7 +664,7 @@ class NodeLeases:
             # It would renew the lease for a full period. If its commit was already sent, it precedes ours.
             self._acquiring.cancel()
             await asyncio.wait([self._acquiring])
-        used_ts = await self._give_back(NUMBER_MAX, (Timestamp(0), b""), None)
+        used_ts = await self._return_leases(NUMBER_MAX, (Timestamp(0), b""), None)
 
         async def shorten(txn: Txn) -> None:
             (old,) = await txn.get([lease_key(node.node)], Lock.EXCLUSIVE)
@@ -677,7 +677,7 @@ class NodeLeases:
         try:
             await run(node, shorten, attempts_max=1)
         except (UnavailableError, RetryError, OutcomeUnknownError) as error:
-            node.body.event(f"the catalogue lease runs out by itself: {error.message}")
+            node.env.event(f"the catalog lease runs out by itself: {error.message}")
 
     def _is_blocked(
         self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey] | None = None
@@ -686,7 +686,7 @@ class NodeLeases:
         loses: dict[Age, bool] = {}
         earliest = self._node.clock.earliest()
         changed = None if uses is None else frozenset(use for use in uses if not is_list(use))
-        for lease in self._leaving if uses is None else self._leases(number):
+        for lease in self._draining if uses is None else self._leases(number):
             if lease.number > number or lease.not_after < earliest:
                 continue  # they cannot commit any more (D1)
             for user in lease.users:
@@ -710,20 +710,20 @@ class NodeLeases:
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
         held = self._held
-        if held is not None and held.number <= self._asked_back:
+        if held is not None and held.number <= self._revoked_up_to:
             raise InternalError(
-                f"catalogue leases, invariant 1: number {held.number} was asked back, and is used"
+                f"catalog leases, invariant 1: number {held.number} was asked back, and is used"
             )
         begun, waiter = self._begun_age, self._oldest_waiter
         if self._acquiring is not None and begun and waiter and begun > (waiter[0], waiter[1] + b"\0"):
             raise InternalError(
-                f"catalogue leases, invariant 3: one is taken at the age {begun}, and {waiter} waits for it"
+                f"catalog leases, invariant 3: one is taken at the age {begun}, and {waiter} waits for it"
             )
         version, number = self._found
         for lease in self._leases(NUMBER_MAX):
             if lease.catalog.version < version and lease.number >= number:
                 raise InternalError(
-                    f"catalogue leases, invariant 7: number {lease.number} is used for version "
+                    f"catalog leases, invariant 7: number {lease.number} is used for version "
                     f"{lease.catalog.version}, and number {number} was taken of version {version}"
                 )
         if self._newest is None:
@@ -735,7 +735,7 @@ class NodeLeases:
                     end = min(lease.not_after, lease.ended.get(use, ANY_TIME_MAX))
                     if end >= at:
                         raise InternalError(
-                            f"catalogue leases, invariant 7: {use} of version {lease.catalog.version} may be used "
+                            f"catalog leases, invariant 7: {use} of version {lease.catalog.version} may be used "
                             f"until {end}, and was changed in version {newest.version}, which was there at {at}"
                         )
         for user in held.users if held is not None else ():
@@ -748,7 +748,7 @@ class NodeLeases:
         if not isinstance(txn, Transaction):
             raise InternalError("only a transaction of this node can revoke")
         uses = lease.changes if self._node.version.in_use >= Since.CATALOG_READ_SETS else None
-        since_us = self._node.body.time.monotonic_us()
+        since_us = self._node.env.time.monotonic_us()
         self._revoking[txn.age] = None
         try:
             # Wait until no older user is left. Renewals continue meanwhile, as the version row is unlocked (D9).
@@ -759,7 +759,7 @@ class NodeLeases:
                 ):
                     break
             version = await raise_version(txn)
-            await self._must_build_on(txn, lease, version - 1)
+            await self._check_read_set(txn, lease, version - 1)
             if uses is not None and self._node.version.in_use >= Since.CATALOG_CHANGE_LOG:
                 log_changes(txn, version, sorted(key for key in uses if isinstance(key, int)))
             floor = lease.not_before
@@ -771,7 +771,7 @@ class NodeLeases:
         # The floor may come from a faster clock or a user with an unknown outcome, so wait for it (T2).
         while wait_us := self._node.clock.wait_us_until_allowed(floor):
             await asyncio.sleep(min(wait_us, ASK_AGAIN_US) / 1e6)
-            self._must_not_wait_longer(txn, since_us)
+            self._check_lock_timeout(txn, since_us)
             await txn.check()
         txn.free_commit(Timestamp(floor + 1))
 
@@ -782,15 +782,15 @@ class NodeLeases:
             found += [(NodeId(int.from_bytes(k[-4:], "big")), _decode_row(v)) for k, v in batch]
         return found
 
-    async def _must_build_on(self, txn: Transaction, lease: CatalogLease, version: int) -> None:
+    async def _check_read_set(self, txn: Transaction, lease: CatalogLease, version: int) -> None:
         """Check that the DDL's read set is unchanged in `version`, the version that it replaces (D2, D9)."""
-        if isinstance(lease, UserLease) and not lease.saw_the_same():
-            raise txn.dead("the catalogue changed while its own change was made")
+        if isinstance(lease, UserLease) and not lease.read_set_is_current():
+            raise txn.dead("the catalog changed while its own change was made")
         if version == lease.version:
             return
         newest = await self._load(self._node.snapshot(), version, lease.catalog)
         if lease.uses(write_set(lease.catalog, newest)):
-            raise txn.dead("the catalogue changed before its own change of it")
+            raise txn.dead("the catalog changed before its own change of it")
 
     async def _wait_for_older(
         self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey], since_us: int
@@ -807,14 +807,14 @@ class NodeLeases:
                 older = await self._ask_for_older(txn, holder, row, uses)
             if older is False:
                 break
-            self._must_not_wait_longer(txn, since_us)
+            self._check_lock_timeout(txn, since_us)
             await txn.check()
             if older:
                 waited = True
                 await asyncio.sleep(pause_us / 1e6)
                 pause_us = min(2 * pause_us, ASK_AGAIN_US)
                 # A holder that responds is also renewing its lease.
-                renewed = make_timestamp(node.body.time.wall_us() + self._lease_us)
+                renewed = make_timestamp(node.env.time.wall_us() + self._lease_us)
                 row = msgspec.structs.replace(row, expiry=max(row.expiry, renewed))
         return waited
 
@@ -844,7 +844,7 @@ class NodeLeases:
     ) -> bytes:
         age_ts, age_id = txn.age
         return _encode(
-            Change(request, row.number, age_ts, age_id, row.incarnation, sorted(uses, key=str), last)
+            ChangeNotice(request, row.number, age_ts, age_id, row.incarnation, sorted(uses, key=str), last)
         )
 
     async def _ask(
@@ -855,13 +855,13 @@ class NodeLeases:
         if holder == node.node and row.incarnation == node.incarnation:
             if uses is not None:
                 return await self._end_uses(row.number, txn.age, txn, uses)
-            return await self._give_back(row.number, txn.age, txn)
+            return await self._return_leases(row.number, txn.age, txn)
         request, answer = self._expect(holder)
         if uses is not None:
             message = self._change(request, txn, row, uses, last=True)
         else:
             message = _encode(Revoke(request, row.number, txn.age[0], txn.age[1], row.incarnation))
-        since_us = node.body.time.monotonic_us()
+        since_us = node.env.time.monotonic_us()
         try:
             while node.clock.earliest() <= row.expiry:
                 if holder != node.node:  # this node's lease from before a restart has to expire (invariant 4)
@@ -869,14 +869,14 @@ class NodeLeases:
                 if await wait_briefly(answer, ASK_AGAIN_US):
                     # The holder's clock may be wrong, but the lease was never used beyond its expiry (D1, S2).
                     return min(answer.result(), row.expiry)
-                self._must_not_wait_longer(txn, since_us)
+                self._check_lock_timeout(txn, since_us)
                 await txn.check()
             return row.expiry
         finally:
             self._answers.pop(request, None)
 
-    def _must_not_wait_longer(self, ddl: Transaction, since_us: int) -> None:
-        waited_us = self._node.body.time.monotonic_us() - since_us
+    def _check_lock_timeout(self, ddl: Transaction, since_us: int) -> None:
+        waited_us = self._node.env.time.monotonic_us() - since_us
         if ddl.lock_wait_us and waited_us >= ddl.lock_wait_us:
             raise LockTimeoutError(detail=WAITED_FOR_USERS)
 

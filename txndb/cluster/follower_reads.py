@@ -15,7 +15,7 @@ from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.stale import settled_ts
+from txndb.ranges.stale import readable_ts
 from txndb.txn.routing import raise_refused
 from txndb.versions import Since
 
@@ -44,7 +44,7 @@ class FollowerReads:
         here = await node.sender.route(key, deadline_us)
         is_past = request.at < node.clock.earliest() - make_timestamp(PAST_US)
         if is_past:
-            self._remind(here)
+            self._request_closing(here)
         answer, slot = None, node.store.slots.get(here.range_id)
         if slot is not None:
             answer = slot.replica.read_closed(request)
@@ -68,10 +68,10 @@ class FollowerReads:
         for start, end in spans:
             while start < end:
                 here = await node.sender.route(start, deadline_us)
-                self._remind(here)
+                self._request_closing(here)
                 slot = node.store.slots.get(here.range_id)
                 state = slot.replica.state if slot is not None else None
-                settled = self.follower_timestamp() if state is None else settled_ts(state, start, end)
+                settled = self.follower_timestamp() if state is None else readable_ts(state, start, end)
                 at = min(at, settled if state is None or settled >= state.gc_threshold else Timestamp(0))
                 start = here.end
         return at
@@ -88,8 +88,8 @@ class FollowerReads:
         nearest = max(in_turn, key=lambda one: len(mine.intersection(one.locality.split(","))), default=None)
         return None if nearest is None else nearest.node
 
-    def _remind(self, here: RangeDescriptor) -> None:
-        node, now_us = self._node, self._node.body.time.monotonic_us()
+    def _request_closing(self, here: RangeDescriptor) -> None:
+        node, now_us = self._node, self._node.env.time.monotonic_us()
         due = now_us - self._reminded_us.get(here.range_id, -REMIND_US) >= REMIND_US
         if due and len(here.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
             self._reminded_us[here.range_id] = now_us

@@ -46,7 +46,7 @@ class Health:
 
     def present(self) -> set[NodeId]:
         """Return the members that are not away."""
-        node, now_us = self._node, self._node.body.time.monotonic_us()
+        node, now_us = self._node, self._node.env.time.monotonic_us()
         self._connected_us = {peer: self._connected_us.get(peer, now_us) for peer in node.live_peers}
         last = {
             peer: max(since_us, self._heard_us.get(peer, 0)) for peer, since_us in self._connected_us.items()
@@ -74,7 +74,7 @@ class Health:
         """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
         node would do better."""
         if any(one.start < TABLES for one in self.ranges()[0]):
-            return "the catalogue's range has no quorum"
+            return "the catalog's range has no quorum"
         if not self._node.clock.within_bound():
             return "the clock is not within the cluster's bound"
         return "" if self._node.store.has_room else "the disk is full"
@@ -90,10 +90,10 @@ class Health:
             before, self.troubles = self.troubles, self._troubles()
             for name, over in _OVER.items():
                 if self.troubles.get(name) != before.get(name):
-                    self._node.body.event(self.troubles.get(name, over))
+                    self._node.env.event(self.troubles.get(name, over))
             if "replicas" in self.troubles and not self._node.store.slots:
                 self._node.sender.client.ask_descriptors()  # the cache of a node without replicas may be stale
-            self._tell_of_leases()
+            self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
         present, (stopped, short) = self.present(), self.ranges()
@@ -113,12 +113,12 @@ class Health:
             )
         return found
 
-    def _tell_of_leases(self) -> None:
+    def _log_lease_changes(self) -> None:
         store = self._node.store
         if store.leases_lost > self._lost:
-            self._node.body.event(f"leases lost: {store.leases_lost - self._lost}")
+            self._node.env.event(f"leases lost: {store.leases_lost - self._lost}")
         if store.elections_won > self._elections:
-            self._node.body.event(f"elections won: {store.elections_won - self._elections}")
+            self._node.env.event(f"elections won: {store.elections_won - self._elections}")
         self._elections, self._lost = store.elections_won, store.leases_lost
 
     def metrics(self) -> dict[str, float]:
@@ -129,7 +129,7 @@ class Health:
             "txndb_ranges_short_of_replicas": len(short),
             "txndb_disk_free_bytes": node.store.free_bytes,
             "txndb_clock_trusted": node.clock.within_bound(),
-            "txndb_clock_error_seconds": node.body.time.error_us() / 1e6,
+            "txndb_clock_error_seconds": node.env.time.error_us() / 1e6,
             "txndb_clock_bound_seconds": node.clock.error_bound_us / 1e6,
             "txndb_elections_won_total": node.store.elections_won,
             "txndb_leases_lost_total": node.store.leases_lost,

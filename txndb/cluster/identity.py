@@ -67,16 +67,16 @@ _decode_identity = msgspec.msgpack.Decoder(Identity).decode
 _decode_members = msgspec.msgpack.Decoder(list[Member]).decode
 
 
-def load_identity(engine: Engine, spoken: int = BINARY_VERSION) -> Identity | None:
+def load_identity(engine: Engine, binary_version: int = BINARY_VERSION) -> Identity | None:
     """Return the store's identity, or None for a new store. Raises `StoreError` if this binary is too old for it."""
     value = engine.get(IDENTITY_KEY)
     if value is None:
         return None
     with suppress(msgspec.ValidationError):
         newer = _decode_newer(value)
-        if newer.version > spoken:
+        if newer.version > binary_version:
             raise StoreError(
-                f"the data directory needs cluster version {newer.version}; this program speaks {spoken}",
+                f"the data directory needs cluster version {newer.version}; this program speaks {binary_version}",
                 hint="Start it with the release that wrote it, or a later one.",
             )
         value = bytes(newer.identity)

@@ -31,17 +31,17 @@ from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.members import claim, host_clock, joining, version
-from txndb.cluster.members.claim import must_be_alone
+from txndb.cluster.members.claim import check_sole_process
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.placement.placement import Placement
-from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.sqlnode import SqlNode
-from txndb.cluster.wire import questions
+from txndb.cluster.wire import member_calls
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import (
     AliveQuery,
@@ -74,7 +74,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import Effect, birth_batch
+from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
@@ -89,19 +89,19 @@ _STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
 class Node:
     """One member of the cluster (also the `Gateway`, `KvClient`, `StoreNode` and `MembershipNode` of its parts)."""
 
-    def __init__(self, body: Environment, options: NodeOptions) -> None:
-        self.body = body
+    def __init__(self, env: Environment, options: NodeOptions) -> None:
+        self.env = env
         self.options = options
         self.limits = options.limits
         self.node = NodeId(0)
         self.incarnation = 0
         self.cluster_id = b""
         self.clock_bound = ClockBound(self)
-        self.version = ClusterVersion(self, options.speaks)
+        self.version = ClusterVersion(self, options.binary_version)
         self._identity: Identity | None = None
-        self.clock = Clock(body.time, options.error_bound_us)
-        self.engine = body.open_engine()
-        self.calls = Calls(body.transport, body.time)
+        self.clock = Clock(env.time, options.error_bound_us)
+        self.engine = env.open_engine()
+        self.calls = Calls(env.transport, env.time)
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
         self.membership = Membership(self)
@@ -109,16 +109,16 @@ class Node:
         self.introduced: dict[NodeId, None] = {}
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
-        self.questions = questions.MemberCalls(self)
+        self.questions = member_calls.MemberCalls(self)
         self.placement = Placement(self, self._on_policy)
         self._refused = self.placement.keeper.refused()
         self.retired = asyncio.Event()
         """Set when the node is decommissioned. The code that runs the node then stops it gracefully."""
-        self.nearby = FollowerReads(self)
-        self.sql = SqlNode(self, self.placement, self.nearby)
+        self.follower_reads = FollowerReads(self)
+        self.sql = SqlNode(self, self.placement, self.follower_reads)
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.background_tasks = BackgroundTasks(self, self.placement)
-        self.growth = self.background_tasks.growth
+        self.split_queue = self.background_tasks.split_queue
         self.health = Health(self, self.background_tasks.heard_us)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -144,19 +144,19 @@ class Node:
     # -- life ----------------------------------------------------------------------------------------------
 
     @classmethod
-    async def open(cls, body: Environment, options: NodeOptions | None = None) -> Node:
+    async def open(cls, env: Environment, options: NodeOptions | None = None) -> Node:
         """Recover a node from its disk; it serves only after `start`.
 
         Raises `CorruptionError` or `StoreError` when what is on disk cannot be served.
         """
-        node = cls(body, options or NodeOptions())
-        identity = load_identity(node.engine, node.version.spoken)
+        node = cls(env, options or NodeOptions())
+        identity = load_identity(node.engine, node.version.binary_version)
         if identity is not None:
-            if node.policy.stage(identity.node) >= Stage.STOPPING:
+            if node.policy.stage(identity.node) >= DecommissionStage.STOPPING:
                 node.engine.close()
                 raise decommissioned(identity.node)
             members = load_members(node.engine)
-            await must_be_alone(body, identity, members)
+            await check_sole_process(env, identity, members)
             await node._take_identity(host_clock.with_host(identity, members), fresh=False)
             node.store.load()
         return node
@@ -168,11 +168,11 @@ class Node:
 
         A new store gets its log first, so that a crash leaves either nothing or a complete store.
         """
-        body = self.body
+        env = self.env
         raft = self.options.raft
-        log = await body.log_io.run(
+        log = await env.log_io.run(
             lambda: open_log(
-                body,
+                env,
                 identity.store_id,
                 create=fresh,
                 segment_bytes=raft.segment_bytes,
@@ -181,7 +181,7 @@ class Node:
         )
         identity = msgspec.structs.replace(identity, incarnation=identity.incarnation + 1)
         save_identity(self.engine, identity, birth)
-        await body.engine_io.run(self.engine.sync)
+        await env.engine_io.run(self.engine.sync)
         self.node, self.cluster_id = identity.node, identity.cluster_id
         self.incarnation = identity.incarnation
         self.calls.begin(identity.incarnation)
@@ -191,9 +191,9 @@ class Node:
         self.clock.latest_bound_us = identity.latest_bound_us
         self.clock.placed = fresh and not identity.joining
         if identity.left_host:
-            body.time.leave_host()  # in a new process, a time source starts out sharing the host's clock
+            env.time.leave_host()  # in a new process, a time source starts out sharing the host's clock
         self._store = Store(
-            body,
+            env,
             self,
             self.engine,
             log,
@@ -209,7 +209,7 @@ class Node:
     async def _reconcile(self) -> None:
         """Reconcile the log and the engine, which may be one step apart (rules P3–P5)."""
         reconcile_store(self.engine, self.store.log)
-        await self.body.engine_io.run(self.engine.sync)
+        await self.env.engine_io.run(self.engine.sync)
         await self.store.flush()
 
     async def start(self, join: list[str], advertise: str) -> None:
@@ -224,9 +224,9 @@ class Node:
         elif newborn:
             await self._acquire_identity(join)
         for member in load_members(self.engine):
-            if self.policy.stage(member.node) is not Stage.DECOMMISSIONED:
+            if self.policy.stage(member.node) is not DecommissionStage.DECOMMISSIONED:
                 self.membership.members[member.node] = member
-        self.body.transport.start(self.node, self.incarnation, self.cluster_id, self)
+        self.env.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.background_tasks.start()
         self.spawn(self.health.watch(), "health")
         newcomer = self.identity.joining
@@ -240,7 +240,7 @@ class Node:
             "",
             self.locality,
             self.options.host_id,
-            self.version.spoken,
+            self.version.binary_version,
         )
         self.membership.merge([me])
         self.on_members(self.membership.snapshot())
@@ -249,7 +249,7 @@ class Node:
         if not newborn and not newcomer:
             if join:
                 await joining.check_cluster(self, join)
-            await host_clock.find_out(self, join)
+            await host_clock.check_host(self, join)
             if join:
                 self.spawn(joining.announce(self, join), "announce")
         self.placement.on_news()
@@ -259,17 +259,17 @@ class Node:
         self.health.started = True
 
     def _random_bytes(self, count: int) -> bytes:
-        return bytes(self.body.rand.randrange(256) for _ in range(count))
+        return bytes(self.env.rand.randrange(256) for _ in range(count))
 
     async def _bootstrap(self) -> None:
         """Create a cluster: node 1, and range 1 over the whole key space."""
         # A time source that reports an error is not a shared clock. Its error grows, so E must be able to follow.
-        own_clock = self.body.time.error_us() > 0
-        bound_us = max(self.options.error_bound_us, self.body.time.error_us(off_host=own_clock))
+        own_clock = self.env.time.error_us() > 0
+        bound_us = max(self.options.error_bound_us, self.env.time.error_us(off_host=own_clock))
         if bound_us > BOUND_MAX_US:
             raise StoreError("the node's clock cannot be bounded", hint="See --clock.")
         ids = (self._random_bytes(16), self._random_bytes(16), NodeId(1))
-        spoken = self.version.spoken  # no older member exists
+        binary_version = self.version.binary_version  # no older member exists
         identity = Identity(
             *ids,
             0,
@@ -278,12 +278,12 @@ class Node:
             own_clock,
             0,
             self.options.host_id,
-            promised_version=spoken,
-            version=spoken,
+            promised_version=binary_version,
+            version=binary_version,
         )
         replica = make_replica_id(NodeId(1), 1)
         birth = WriteBatch()
-        birth_batch(
+        bootstrap_batch(
             birth, RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, 2), replica, Timestamp(0)
         )
         await self._take_identity(identity, fresh=True, birth=birth)
@@ -329,21 +329,21 @@ class Node:
 
     def retire(self) -> None:
         if not self.retired.is_set():
-            self.body.event("this node is decommissioned")
+            self.env.event("this node is decommissioned")
             self.retired.set()
 
     def _on_policy(self) -> None:
         self._refused = self.placement.keeper.refused()
-        if self.policy.stage(self.node) >= Stage.STOPPING:
+        if self.policy.stage(self.node) >= DecommissionStage.STOPPING:
             self.retire()
         for gone in self._refused:
             if gone != self.node and gone in self.membership.members:
-                self.body.transport.forget(gone)
+                self.env.transport.forget(gone)
                 self.on_peer_down(gone)
-                if self.policy.stage(gone) is Stage.DECOMMISSIONED:
+                if self.policy.stage(gone) is DecommissionStage.DECOMMISSIONED:
                     del self.membership.members[gone]
                     self.on_members([])
-        self.growth.on_policy()
+        self.split_queue.on_policy()
 
     async def close(self) -> None:
         """Stop all work; the log is attested, the engine synced and closed."""
@@ -362,8 +362,8 @@ class Node:
                 self._tasks.pop(task, None)
         if self._store is not None:
             self._store.close()
-            await self.body.log_io.run(self._store.log.close)
-        await self.body.engine_io.run(self.engine.sync)
+            await self.env.log_io.run(self._store.log.close)
+        await self.env.engine_io.run(self.engine.sync)
         self.engine.close()
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
@@ -384,9 +384,9 @@ class Node:
         if error is None:
             return
         if isinstance(error, TxndbError) and (error.of_peer or not isinstance(error, _STATE_IS_WRONG)):
-            self.body.event(f"{task.get_name()}: {error.message}")
+            self.env.event(f"{task.get_name()}: {error.message}")
         else:
-            self.body.fatal(error)
+            self.env.fatal(error)
 
     # -- what gateways share (`Gateway`, `KV`) -------------------------------------------------------------
 
@@ -396,7 +396,7 @@ class Node:
 
     def snapshot(self, at: Timestamp | None = None) -> Snapshot:
         """Return a lock-free view. A view at a given time reads from the nearest replicas that can answer."""
-        return SnapshotReads(self, at, None if at is None else self.nearby.send)
+        return SnapshotReads(self, at, None if at is None else self.follower_reads.send)
 
     @property
     def version_in_use(self) -> int:
@@ -518,7 +518,7 @@ class Node:
         for member in members:
             # A node that is still joining connects to no peer, which would take it for a member and count on it.
             if self._admitted and member.node not in (self.node, *self._refused) and member.address:
-                self.body.transport.set_address(member.node, member.address)
+                self.env.transport.set_address(member.node, member.address)
         self.engine.write(members_batch(self.membership.snapshot()))
         host_clock.on_reached(self)
 
@@ -534,7 +534,7 @@ class Node:
         try:
             items = decode_frame(payload)
         except ProtocolError as error:
-            self.body.event(f"node {sender}: {error.message}")
+            self.env.event(f"node {sender}: {error.message}")
             return
         for item in items:
             _ITEM_HANDLERS[type(item)](self, sender, item)
@@ -559,7 +559,7 @@ class Node:
             txn.on_wound("an older transaction needed its locks", item.key, item.winner)
 
     def _on_alive_query(self, sender: NodeId, item: AliveQuery) -> None:
-        self.send(sender, self.background_tasks.who_lives(item))
+        self.send(sender, self.background_tasks.report_live_attempts(item))
 
     def _on_alive_reply(self, sender: NodeId, item: AliveReply) -> None:
         self.background_tasks.on_alive(item)
@@ -599,7 +599,7 @@ class Node:
         self.placement.on_news()
         self.store.on_back(peer)
         host_clock.on_reached(self)
-        self.membership.tell(peer)
+        self.membership.send_members_to(peer)
         if self._refused:  # after a recovery only this node may know of them
             self.send(peer, PolicyNews(self.policy))
         self.send(peer, Descriptors(self.store.descriptors()))
@@ -635,14 +635,14 @@ class Node:
             serves = self.clock.within_bound() and not self._draining
             has_room = self._store is None or self._store.has_room
             return clockwatch.answer(
-                self.body,
+                self.env,
                 self.node,
                 serves=serves,
                 has_room=has_room,
                 refused=self._refused,
                 cluster_id=self.cluster_id,
             )
-        if method == questions.METHOD:
+        if method == member_calls.METHOD:
             return await self.questions.on_call(payload)
         if method == host_clock.METHOD:
             return host_clock.answer(self, payload)
@@ -656,7 +656,7 @@ class Node:
             return self.cluster_id
         if method == "debug.checksums":
             return msgspec.json.encode(
-                {str(k): [v[0], v[1].hex()] for k, v in self.replica_digests().items()}
+                {str(k): [v[0], v[1].hex()] for k, v in self.replica_checksums().items()}
             )
         if method == "debug.status":
             return msgspec.json.encode(self.status())
@@ -689,7 +689,7 @@ class Node:
             "txndb_write_stalled": float(store.is_stalled),
             "txndb_write_stall_seconds_total": store.stalled_s,
             "txndb_cluster_version": float(self.version.in_use),
-            "txndb_nearby_reads_total": self.nearby.served_count,
+            "txndb_nearby_reads_total": self.follower_reads.served_count,
             **self.health.metrics(),
             **self.placement.metrics(),
             **self.sql.services.statements.metrics(),
@@ -724,9 +724,9 @@ class Node:
             "nodes": state.descriptor.sure_nodes() if state is not None else [],
         }
 
-    def replica_digests(self) -> dict[int, tuple[int, bytes]]:
+    def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
         """Per range held here: (applied index, hash of its whole replicated state)."""
-        return self.background_tasks.digests()
+        return self.background_tasks.checksums()
 
     def pending(self) -> list[str]:
         """List the locks, transactions and waiters still held, and any reason not to serve. Empty on an idle node."""

@@ -36,8 +36,8 @@ class Notifier:
         self._notifications = notifications
         notifications.broadcast = self._send
         self._number = 0
-        self._kept: deque[Notified] = deque()
-        self._kept_bytes = 0
+        self._retained: deque[Notified] = deque()
+        self._retained_bytes = 0
         self._heard: dict[NodeId, tuple[int, int]] = {}
         """For each sender: its incarnation, and the number up to which everything was delivered."""
         self._asked: dict[NodeId, int] = {}
@@ -57,10 +57,12 @@ class Notifier:
                 self._node.send(peer, item)
 
     def _keep(self, item: Notified) -> None:
-        self._kept.append(item)
-        self._kept_bytes += _size(item)
-        while len(self._kept) > RETAINED_MAX or (self._kept_bytes > RETAINED_BYTES and len(self._kept) > 1):
-            self._kept_bytes -= _size(self._kept.popleft())
+        self._retained.append(item)
+        self._retained_bytes += _size(item)
+        while len(self._retained) > RETAINED_MAX or (
+            self._retained_bytes > RETAINED_BYTES and len(self._retained) > 1
+        ):
+            self._retained_bytes -= _size(self._retained.popleft())
 
     def on_time(self) -> None:
         """Repeat the last number, about once a second: any message may be lost, even on a working connection."""
@@ -100,10 +102,10 @@ class Notifier:
         """Resend the messages that another node has missed."""
         if item.incarnation != self._node.incarnation:
             return
-        for kept in self._kept:
-            if kept.number >= item.number:
-                first = kept is self._kept[0]
-                self._node.send(sender, msgspec.structs.replace(kept, oldest=True) if first else kept)
+        for retained in self._retained:
+            if retained.number >= item.number:
+                first = retained is self._retained[0]
+                self._node.send(sender, msgspec.structs.replace(retained, oldest=True) if first else retained)
 
 
 def _size(item: Notified) -> int:

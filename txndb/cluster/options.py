@@ -50,7 +50,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     locality: dict[str, str] = {}
     host_id: str = ""
     error_bound_us: int = 0
-    speaks: int = BINARY_VERSION
+    binary_version: int = BINARY_VERSION
     """The newest cluster version that the node supports. It is lowered only to imitate an older binary."""
     gc_every_us: int = GC_EVERY_US
     outcome_ttl_us: int = OUTCOME_TTL_US

@@ -22,7 +22,7 @@ def meets(locality: tuple[str, ...], demands: LocalityConstraints) -> bool:
     return all((demand[1:] in locality) == (demand[0] == "+") for demand in demands)
 
 
-class Settings(msgspec.Struct, frozen=True, omit_defaults=True):
+class ClusterSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cluster settings, named as in SQL. Times are microseconds, rates are per second, and 0 disables."""
 
     node_dead_after: int = 300_000_000
@@ -54,7 +54,7 @@ class TableZone(msgspec.Struct, frozen=True):
     own: tuple[str, ...]
 
 
-class Stage(enum.IntEnum):
+class DecommissionStage(enum.IntEnum):
     """The stages of decommissioning (G12)."""
 
     ACTIVE = 0
@@ -72,16 +72,16 @@ class Policy(msgspec.Struct, frozen=True):
     """The whole policy. Of two policies, the one with the higher version wins."""
 
     version: int = 0
-    settings: Settings = Settings()
+    settings: ClusterSettings = ClusterSettings()
     default: Zone = Zone()
     tables: dict[int, TableZone] = {}
-    stages: dict[NodeId, Stage] = {}
+    stages: dict[NodeId, DecommissionStage] = {}
     drained: dict[NodeId, int] = {}
     """The incarnations that must hold no leases. A restart ends the drain."""
 
-    def stage(self, node: NodeId) -> Stage:
+    def stage(self, node: NodeId) -> DecommissionStage:
         """Return a member's stage of decommissioning."""
-        return self.stages.get(node, Stage.ACTIVE)
+        return self.stages.get(node, DecommissionStage.ACTIVE)
 
     def zone_of(self, table_id: int) -> Zone:
         """Return a table's zone, including the options that it inherits."""
@@ -105,6 +105,6 @@ class Policy(msgspec.Struct, frozen=True):
         except ValueError:
             return self.default
 
-    def borders(self) -> list[bytes]:
+    def boundaries(self) -> list[bytes]:
         """The keys at which a range must begin, ascending."""
         return sorted({table_prefix(table_id + after) for table_id in self.tables for after in (0, 1)})

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import load_identity, load_members
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
-from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.encoding.keys import META, META_END
 from txndb.errors import StoreError
@@ -39,7 +39,7 @@ NUMBERS_LEFT_OUT: Final = {NEXT_ID_KEY: 1_000_000, ROWID_KEY: 1 << 40}
 table would show a lost table's rows, and a new row would take the hidden key of an old one."""
 
 
-class Finding(NamedTuple):
+class UnavailableRange(NamedTuple):
     """A range without a quorum, as this store has it."""
 
     descriptor: RangeDescriptor
@@ -56,7 +56,7 @@ class QuorumRecovery:
     node should recover them."""
 
     def __init__(
-        self, body: Environment, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
+        self, env: Environment, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
     ) -> None:
         identity = load_identity(engine)
         if identity is None:
@@ -72,24 +72,29 @@ class QuorumRecovery:
             )
         self.node = identity.node
         self._engine, self._chosen = engine, chosen
-        self._lost = {*lost, *(one for one, stage in self._policy.stages.items() if stage >= Stage.REFUSED)}
-        self._log = open_log(body, identity.store_id, create=False)
+        self._lost = {
+            *lost,
+            *(one for one, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
+        }
+        self._log = open_log(env, identity.store_id, create=False)
         self._settle()
 
     def close(self) -> None:
         """Close the log. The caller closes the engine."""
         self._log.close()
 
-    def findings(self) -> list[Finding]:
+    def findings(self) -> list[UnavailableRange]:
         """List the ranges without a quorum. This changes nothing."""
         index, found = self._index(), []
         for range_id, replica_id in self._log.replicas():
             state = RangeState.load(self._engine, RangeId(range_id))
             if state is not None and not self._has_quorum(self._config_of(state)):
                 unapplied = self._log.replica(range_id, replica_id).last_index() - state.applied_index
-                why = self._why_not(state.descriptor, index)
+                why = self._obstacle(state.descriptor, index)
                 found.append(
-                    Finding(state.descriptor, state.max_applied_ts, unapplied, len(state.prepares), why)
+                    UnavailableRange(
+                        state.descriptor, state.max_applied_ts, unapplied, len(state.prepares), why
+                    )
                 )
         return found
 
@@ -101,7 +106,7 @@ class QuorumRecovery:
     def recover(self) -> list[RangeId]:
         """Recover the ranges and return their ids. Applying a split from a log yields another range to recover."""
         batch = WriteBatch()
-        stages = {one: max(self._policy.stage(one), Stage.REFUSED) for one in sorted(self._lost)}
+        stages = {one: max(self._policy.stage(one), DecommissionStage.REFUSED) for one in sorted(self._lost)}
         batch.put(COPY_KEY, encode_policy(replace(self._policy, stages=self._policy.stages | stages)))
         self._engine.write(batch)
         done: list[RangeId] = []
@@ -134,7 +139,7 @@ class QuorumRecovery:
             start = page.resume_key
         return found
 
-    def _why_not(self, here: RangeDescriptor, index: list[RangeDescriptor]) -> str:
+    def _obstacle(self, here: RangeDescriptor, index: list[RangeDescriptor]) -> str:
         for other in index:
             if other.generation > here.generation and other.overlaps(here) and self._has_quorum(other.config):
                 return f"this replica is out of date, and range {other.range_id} lives on with its keys"

@@ -22,11 +22,11 @@ from txndb.txn.gateway import Attempt
 class Splitter(Protocol):
     """Splits ranges."""
 
-    async def split(self, cut: bytes, *, loose: bool = False) -> None:
+    async def split(self, cut: bytes, *, mergeable: bool = False) -> None:
         """Split the range that holds `cut` there; a no-op where a range begins there already."""
 
 
-class Timed(Protocol):
+class PeriodicWork(Protocol):
     """The periodic work of the SQL layer."""
 
     def on_time(self) -> None:
@@ -54,11 +54,11 @@ class NodeRole(HoldingNode, KV, Protocol):
         """The node's identity. Raises `UnavailableError` before the node has one."""
 
     @property
-    def growth(self) -> Splitter:
+    def split_queue(self) -> Splitter:
         """The split queue."""
 
     @property
-    def sql(self) -> Timed:
+    def sql(self) -> PeriodicWork:
         """The SQL side."""
 
     def retire(self) -> None:

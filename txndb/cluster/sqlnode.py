@@ -46,12 +46,12 @@ READ_RETRY_S = 0.05
 class SqlNode:
     """Connects the SQL layer to its node, and is the `Admin` of its sessions."""
 
-    def __init__(self, node: NodeRole, placement: Placement, nearby: FollowerReads) -> None:
+    def __init__(self, node: NodeRole, placement: Placement, follower_reads: FollowerReads) -> None:
         self._node = node
-        self.control = Control(node, placement, nearby)
+        self.control = Control(node, placement, follower_reads)
         self._collecting = False
         self.compile_program: ProgramCompiler = program_compiler()
-        rand, time = node.body.rand, node.body.time
+        rand, time = node.env.rand, node.env.time
         virtual = system_schemas()
         self.leases = NodeLeases(node, partial(load_resolved, virtual))
         self.services = SqlServices(
@@ -63,7 +63,7 @@ class SqlNode:
             admin=self,
             virtual=virtual,
             settings=node.options.settings,
-            budget=Budget(node.options.limits, node.body.open_scratch),
+            budget=Budget(node.options.limits, node.env.open_scratch),
             host=node,
             monotonic_us=time.monotonic_us,
         )
@@ -73,7 +73,7 @@ class SqlNode:
             self.services.virtual.register(table)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
-        self.services.statements.log = node.body.event
+        self.services.statements.log = node.env.event
         self.activity_collector = ActivityCollector(node, self.services.sessions)
 
     async def start(self) -> None:
@@ -115,7 +115,7 @@ class SqlNode:
 
     async def open_location(self, address: str) -> Location:
         """Open a backup location."""
-        return await self._node.body.open_location(address)
+        return await self._node.env.open_location(address)
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         """Begin or end recording on all nodes."""
@@ -123,7 +123,7 @@ class SqlNode:
 
     async def split(self, key: bytes) -> None:
         """Make `key` the start of a range."""
-        await self._node.growth.split(key)
+        await self._node.split_queue.split(key)
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """The ranges that overlap [start, end), in key order, as their leaseholders describe them."""
@@ -140,9 +140,9 @@ class SqlNode:
         self._collecting = True
         try:
             await collect_garbage(self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
-            await migrate_definitions(self.services, self._node.body.event)
+            await migrate_definitions(self.services, self._node.env.event)
         except (RetryError, UnavailableError) as error:
-            self._node.body.event(f"collecting dropped tables waits: {error.message}")
+            self._node.env.event(f"collecting dropped tables waits: {error.message}")
         finally:
             self._collecting = False
 
@@ -152,7 +152,7 @@ class SqlNode:
         if node.version_in_use < Since.PLACEMENT:
             return
         ranges = await self.ranges(start, prefix_end(start))
-        await self.control.loosen([one.start for one in ranges if one.start >= start])
+        await self.control.unsplit([one.start for one in ranges if one.start >= start])
         if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
             await self.control.configure_zone(table_id, {})
 

@@ -16,10 +16,10 @@ METHOD: Final = "trace"
 CALL_TIMEOUT_US: Final = 2_000_000
 SPANS_MAX: Final = 5_000
 """A node stops recording after this many spans."""
-KEPT_US: Final = 600_000_000
+TRACE_TTL_US: Final = 600_000_000
 """A trace is discarded after this time, in case its gateway does not come back."""
 
-Question = tuple[bytes, int, bool]
+TraceRequest = tuple[bytes, int, bool]
 """The cluster id, the statement, and whether recording starts or stops."""
 
 
@@ -37,7 +37,7 @@ class Tracer:
 
         async def ask(address: str) -> list[Span]:
             try:
-                said = await node.body.transport.call(address, METHOD, question, CALL_TIMEOUT_US)
+                said = await node.env.transport.call(address, METHOD, question, CALL_TIMEOUT_US)
                 return msgspec.msgpack.decode(said, type=list[Span])
             except (TxndbError, msgspec.DecodeError):
                 return []
@@ -46,13 +46,13 @@ class Tracer:
         return [span for part in (self._here(statement, on), *parts) for span in part]
 
     def on_call(self, payload: bytes) -> bytes:
-        cluster_id, statement, on = msgspec.msgpack.decode(payload, type=Question)
+        cluster_id, statement, on = msgspec.msgpack.decode(payload, type=TraceRequest)
         if cluster_id != self._node.identity.cluster_id:
             raise UnavailableError("a node of another cluster is here now")
         return msgspec.msgpack.encode(self._here(statement, on))
 
     def _here(self, statement: int, on: bool) -> list[Span]:
-        store, time = self._node.store, self._node.body.time
+        store, time = self._node.store, self._node.env.time
         if on:
             store.recorder = store.recorder or Recorder(self._node.node, time.wall_us)
             self._traced[statement] = store.recorder, time.monotonic_us()
@@ -67,5 +67,5 @@ class Tracer:
         for statement, (recorder, began_us) in list(self._traced.items()):
             if len(recorder.spans) > SPANS_MAX and self._node.store.recorder is recorder:
                 self._node.store.recorder = None
-            if self._node.body.time.monotonic_us() - began_us > KEPT_US:
+            if self._node.env.time.monotonic_us() - began_us > TRACE_TTL_US:
                 self._here(statement, False)

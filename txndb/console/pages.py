@@ -119,7 +119,7 @@ class Console:
                 m.locality,
                 replicas[m.node],
                 leads[m.node],
-                m.speaks,
+                m.binary_version,
             )
             for m in node.all_members()
         ]
@@ -144,7 +144,7 @@ class Console:
             return "no replica here", "", ""
         raft = slot.replica.raft
         here = (
-            slot.replica.leaseholder is not None and raft.lease_until_us > self._node.body.time.monotonic_us()
+            slot.replica.leaseholder is not None and raft.lease_until_us > self._node.env.time.monotonic_us()
         )
         elsewhere = "at the leader" if self._leader(one) not in (0, self._node.node) else "none"
         return (
@@ -162,7 +162,7 @@ class Console:
         (shown, links), present, rows = _paginate(ranges, number), health.present(), []
         for one in shown:
             start = (
-                "the catalogue"
+                "the catalog"
                 if one.start < TABLES
                 else tag("code", (key_text(catalog, one.start) or "")[:200])
             )
@@ -182,7 +182,7 @@ class Console:
 
     async def _sessions(self, number: int) -> object:
         survey = await self._node.sql.services.sessions.survey()
-        now_us, by_pid = self._node.body.time.wall_us(), {one.process_id: one for one in survey.sessions}
+        now_us, by_pid = self._node.env.time.wall_us(), {one.process_id: one for one in survey.sessions}
         waits = [
             (
                 pid,
@@ -247,7 +247,7 @@ class Console:
                     if one.copying
                     else f"{one.progress and one.progress.rows_done:,} rows"
                 )
-                since = duration(self._node.body.time.wall_us() - one.query_us)
+                since = duration(self._node.env.time.wall_us() - one.query_us)
                 rows.append((one.process_id, tag("code", one.query), job.phase, done, since))
         heads = ">pid", "statement", "phase", ">done", ">since"
         return table("Backups, restores and concurrent indexes", heads, rows, "None is running.")

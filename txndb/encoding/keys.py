@@ -51,7 +51,7 @@ META: Final = b"\x05"
 META_END: Final = bytes((META[0] + 1,))
 SYSTEM: Final = b"\x08"
 CLUSTER: Final = SYSTEM + b"cluster\0"
-"""The cluster's own rows: members, counters, catalogue leases."""
+"""The cluster's own rows: members, counters, catalog leases."""
 TABLES: Final = b"\x10"
 KEY_MIN: Final = b""
 KEY_MAX: Final = b"\xff"

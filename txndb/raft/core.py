@@ -55,8 +55,8 @@ Invariants; `validate` asserts what can be seen from one replica:
    it sent TimeoutNow, whatever the result (L4).
 10. An acknowledgement counts for the lease only if it echoes one of the leader's send times between the floor (its
     election or unquiescing) and now.
-11. A replica that has discarded its state (`hollow`) keeps its log and votes by it. It accepts no entries, applies none
-    and does not campaign until a snapshot has restored it (G8).
+11. A replica that has discarded its state (`uninitialized`) keeps its log and votes by it. It accepts no entries,
+    applies none and does not campaign until a snapshot has restored it (G8).
 
 A peer's message is checked before any state changes. One that no correct peer would send is counted and ignored.
 
@@ -126,7 +126,7 @@ class Raft:
         randrange: Callable[[int], int],
         *,
         newborn: bool = False,
-        hollow: bool = False,
+        uninitialized: bool = False,
     ) -> None:
         """`config` is the configuration in force at `applied`; later ones are found in the log.
 
@@ -136,8 +136,8 @@ class Raft:
         self.options = options
         self.id = options.replica
         self.log = log
-        self.hollow = hollow
-        self.farewell: Callable[[], bytes] = bytes
+        self.uninitialized = uninitialized
+        self.handover_payload: Callable[[], bytes] = bytes
         """Supplies the TimeoutNow payload when a leader steps down by itself, like `payload` in `transfer`."""
         self._randrange = randrange
         self._now_us = now_us
@@ -155,7 +155,7 @@ class Raft:
         self._reset_election_timer()
         # A restarted replica may have acknowledged a leader and must honor its lease (L3), unless its term is 0.
         silent = newborn or hard_state.term == 0
-        self._loyal_until_us = now_us if silent else now_us + options.election_min_us
+        self._sticky_until_us = now_us if silent else now_us + options.election_min_us
         self._heard_us = now_us
         """When a leader was last heard."""
         self._votes: dict[ReplicaId, bool] = {}
@@ -269,7 +269,7 @@ class Raft:
         if isinstance(message, PreVoteResponse) and message.granted:
             return True
         if isinstance(message, Vote):
-            if not message.forced and self._is_loyal():
+            if not message.forced and self._is_leader_sticky():
                 return False  # the term is ignored too (dissertation §4.2.3)
         leads = kind is Append or kind is Heartbeat or kind is SnapshotMessage or kind is TimeoutNow
         self._become_follower(message.term, message.sender if leads else NO_REPLICA)
@@ -384,7 +384,7 @@ class Raft:
 
         Its own vote does not count then (dissertation §4.2.2, figure 4.6).
         """
-        if self._restoring is not None or self.hollow:
+        if self._restoring is not None or self.uninitialized:
             return False
         return any(self.id in config.electorate for _, config in self._configs)
 
@@ -462,7 +462,7 @@ class Raft:
             self._wake()
             return
         if message.term > self.term:
-            if self._is_loyal():
+            if self._is_leader_sticky():
                 return
             if self._is_up_to_date(message):
                 self._send(PreVoteResponse(message.sender, self.id, message.term, True))
@@ -470,8 +470,8 @@ class Raft:
         self._send(PreVoteResponse(message.sender, self.id, self.term, False))
 
     def _on_vote(self, message: Vote) -> None:
-        """Handle a vote request of the current term. A higher term was already adopted, unless `_is_loyal`."""
-        if self._is_loyal() and not message.forced:
+        """Handle a vote request of the current term. A higher term was already adopted, unless `_is_leader_sticky`."""
+        if self._is_leader_sticky() and not message.forced:
             return
         free = self.vote == message.sender or (self.vote == NO_REPLICA and self.leader == NO_REPLICA)
         granted = free and self._is_up_to_date(message)
@@ -480,11 +480,11 @@ class Raft:
             self._reset_election_timer()
         self._send(VoteResponse(message.sender, self.id, self.term, granted))
 
-    def _is_loyal(self) -> bool:
+    def _is_leader_sticky(self) -> bool:
         """Whether a vote now could break a lease (L3), or disturb a leader that a majority follows."""
         if self.role is Role.LEADER:
             return self._has_active_quorum(self.options.election_min_us)
-        return self._now_us < self._loyal_until_us
+        return self._now_us < self._sticky_until_us
 
     def _is_up_to_date(self, message: PreVote | Vote) -> bool:
         """Whether the candidate's log ends in a later term, or in the same and is not shorter (Raft paper §5.4.1)."""
@@ -681,7 +681,7 @@ class Raft:
         if peer is None:
             return
         self._note_ack(peer, message.sent_us)
-        if message.hollow:
+        if message.uninitialized:
             self.unquiesce(self._now_us)
             if peer.state is not State.SNAPSHOT:
                 self._want_snapshot(peer)
@@ -810,14 +810,14 @@ class Raft:
         now_us = self._now_us
         self._quiesced = False
         self._heard_us = now_us
-        self._loyal_until_us = now_us + self.options.election_min_us
+        self._sticky_until_us = now_us + self.options.election_min_us
         self._election_us = now_us + self._election_timeout_us
         return True
 
     def _on_append(self, message: Append) -> None:
         if not self._follow(message.sender) or self._restoring is not None:
             return
-        if self.hollow:
+        if self.uninitialized:
             self._heartbeat_ack = (message.sender, message.sent_us)
             return
         prev, prev_term, entries = message.prev_index, message.prev_term, message.entries
@@ -890,7 +890,7 @@ class Raft:
                 self.commit = message.commit
                 if len(self._configs) > 1:
                     self._prune_configs()
-        if message.quiesce and self.last_index == self.commit == message.commit and not self.hollow:
+        if message.quiesce and self.last_index == self.commit == message.commit and not self.uninitialized:
             self._quiesced = True
         ack = self._heartbeat_ack
         self._heartbeat_ack = (
@@ -906,7 +906,9 @@ class Raft:
         if self._heartbeat_ack is not None:
             leader, sent_us = self._heartbeat_ack
             self._heartbeat_ack = None
-            self._messages.append(HeartbeatResponse(leader, self.id, self.term, sent_us, 0, self.hollow))
+            self._messages.append(
+                HeartbeatResponse(leader, self.id, self.term, sent_us, 0, self.uninitialized)
+            )
 
     # -- snapshots ---------------------------------------------------------------------------------------------------
 
@@ -919,16 +921,16 @@ class Raft:
         """Whether a snapshot was accepted, and is not installed yet."""
         return self._restoring is not None
 
-    def lose_state(self) -> None:
+    def discard_state(self) -> None:
         """Record that the driver has discarded the applied state, so that a snapshot is needed (invariant 11)."""
-        self.hollow = True
+        self.uninitialized = True
         self._become_follower(self.term, self.leader if self.role is Role.FOLLOWER else NO_REPLICA)
 
     def needs(self, message: SnapshotMessage) -> bool:
         """Whether this snapshot would be installed, if all of it were here now."""
         if message.term < self.term or self._restoring is not None:
             return False
-        if self.hollow:
+        if self.uninitialized:
             return message.index >= self.log.first_index() - 1
         return message.index > self.commit and not self._holds(message.index, message.index_term)
 
@@ -956,10 +958,10 @@ class Raft:
         if not message.config.is_well_formed() or message.index_term > message.term:
             self._malformed()
             return
-        if self.hollow:
+        if self.uninitialized:
             if not self.needs(message):
                 return
-            self.hollow = False
+            self.uninitialized = False
             if self._holds(index, message.index_term):
                 self._restore_within_log(message)
                 return
@@ -1088,7 +1090,7 @@ class Raft:
             self._append_own(KIND_CONFIG, Config(config.voters, (), config.learners).encode())
         elif able := [voter for voter in config.voters if self.has_caught_up(voter)]:
             heir = max(able, key=lambda voter: (self._progress[voter].match, voter))
-            self.transfer(heir, self._now_us, self.farewell)
+            self.transfer(heir, self._now_us, self.handover_payload)
 
     def _note_configs(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
@@ -1189,7 +1191,7 @@ class Raft:
             or self._heartbeat_due
             or self._ack
             or self._heartbeat_ack
-            or (self._handed < self.commit and self._restoring is None and not self.hollow)
+            or (self._handed < self.commit and self._restoring is None and not self.uninitialized)
             or (self._restoring is not None and not self._restore_handed)
             or self._snapshots_wanted
             or self._persisted != (self.term, self.vote)
@@ -1241,7 +1243,7 @@ class Raft:
 
     def _handed_entries(self) -> Sequence[Entry]:
         """The next committed entries for the driver to apply."""
-        if self._handed == self.commit or self._restoring is not None or self.hollow:
+        if self._handed == self.commit or self._restoring is not None or self.uninitialized:
             return ()
         last = min(self.commit, self._handed + APPLY_ENTRIES_MAX)
         entries = self.log.entries(self._handed + 1, last + 1, self.options.apply_bytes_max)
@@ -1316,7 +1318,7 @@ class Raft:
         self._validate_lease()
 
     def _validate_log(self) -> None:
-        if self._restoring is None and not self.hollow:
+        if self._restoring is None and not self.uninitialized:
             assert self.log.first_index() - 1 <= self._handed, (
                 "the log is truncated only below what was handed out"
             )

@@ -187,7 +187,7 @@ class HeartbeatResponse(Message, frozen=True, tag=8, gc=False):
 
     sent_us: int
     context: Natural
-    hollow: bool = False
+    uninitialized: bool = False
     """Whether the sender has no state and needs a snapshot, whatever its log holds. Since cluster version 3."""
 
 

@@ -53,7 +53,7 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     want_values: bool = True
     wait_us: int = 0
     """The longest wait for the locks, or 0 for no limit."""
-    patient: bool = False
+    no_wound: bool = False
     """READ COMMITTED: wait for other such transactions, whatever their age, instead of wounding them. Since cluster
     version 3."""
     wait_policy: int = BLOCK
@@ -71,7 +71,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     reverse: bool
     program: bytes
     wait_us: int = 0
-    patient: bool = False
+    no_wound: bool = False
     allow_optimistic: bool = False
     """If an older transaction writes in the page, lock only the matching rows and not the span. The gateway reads the
     page again at the commit timestamp. Since cluster version 3."""
@@ -94,7 +94,7 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     limit: int
     reverse: bool
     program: bytes
-    beside: bytes = b""
+    committing_attempt: bytes = b""
     """The committing attempt that sends the scan, whose own writes are not waited for. Since cluster version 3."""
     period: Period | None = None
     """If set, the scan returns the versions in this period instead of rows. Since cluster version 3."""
@@ -123,7 +123,7 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     anchor: bytes
     candidate: Timestamp
     staged: bool = False
-    """This is one of many parts. `Bound` fixes b once all are prepared, so that no reader waits earlier. Since
+    """This is one of many parts. `FixBound` fixes b once all are prepared, so that no reader waits earlier. Since
     cluster version 2."""
 
 
@@ -181,7 +181,7 @@ class SplitAt(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
     key: bytes
     right_id: Annotated[RangeId, msgspec.Meta(gt=0)]
-    loose: bool = False
+    mergeable: bool = False
     """The halves may be merged again. Since cluster version 3."""
 
 
@@ -229,7 +229,7 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """If set, the timestamp of the versions, and no lock is needed. Since cluster version 3."""
 
 
-class Bound(msgspec.Struct, frozen=True, array_like=True, tag=19):
+class FixBound(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """Fix the bound b of all that was staged in the range of `key` (rule M3). Since cluster version 2."""
 
     txn: TxnMeta
@@ -256,7 +256,7 @@ class SetMergeable(msgspec.Struct, frozen=True, array_like=True, tag=21):
     3."""
 
     key: bytes
-    loose: bool
+    mergeable: bool
 
 
 class Freeze(msgspec.Struct, frozen=True, array_like=True, tag=22):
@@ -297,7 +297,7 @@ Request = (
     | AddReplica
     | LockSpan
     | Ingest
-    | Bound
+    | FixBound
     | DowngradeLocks
     | SetMergeable
     | Freeze
@@ -422,8 +422,8 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """Recent requests per second."""
 
 
-class Bounded(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Answers `Bound` with b, and the interval for which it holds (rule R3)."""
+class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
+    """Answers `FixBound` with b, and the interval for which it holds (rule R3)."""
 
     bound: Timestamp
     start: bytes
@@ -443,5 +443,5 @@ Response = (
     | Refused
     | Waiting
     | Description
-    | Bounded
+    | BoundFixed
 )

@@ -85,7 +85,7 @@ class SplitCommand(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False
     cut: bytes
     right_id: RangeId
     right_replicas: tuple[ReplicaId, ...]
-    loose: bool = False
+    mergeable: bool = False
 
 
 class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
@@ -131,7 +131,7 @@ class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=Fal
     """`lowest` and `highest` are the first and the last key in `versions`."""
 
 
-class BoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
+class FixBoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
     """The bound b of an attempt's staged writes (rule M3). Since cluster version 2."""
 
     term: int
@@ -170,7 +170,7 @@ class SetMergeableCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, 
 
     term: int
     generation: int
-    loose: bool
+    mergeable: bool
 
 
 class CloseCommand(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
@@ -199,7 +199,7 @@ Command = (
     | GcCommand
     | OutcomeGcCommand
     | IngestCommand
-    | BoundCommand
+    | FixBoundCommand
     | FreezeCommand
     | ThawCommand
     | MergeCommand

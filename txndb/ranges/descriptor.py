@@ -41,7 +41,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     outgoing: tuple[ReplicaId, ...] = ()
     """The outgoing voters of a joint configuration. This and all later fields exist since cluster version 3."""
     learners: tuple[ReplicaId, ...] = ()
-    loose: bool = False
+    mergeable: bool = False
     """Whether the range may be merged into its left neighbour, because no user asked for a split at its start."""
     neighbour: RangeId = RangeId(0)
     """The range that begins at `end`. It is tracked from the first merge on, after which a boundary may be

@@ -37,7 +37,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     points: list[tuple[bytes, Mode]]
     spans: list[tuple[bytes, bytes, Mode]]
     writes: list[bytes]
-    patient: bool = False
+    no_wound: bool = False
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):
@@ -66,7 +66,7 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
             list(e.points.items()),
             list(e.spans),
             sorted(e.writes),
-            e.patient,
+            e.no_wound,
         )
         for e in entries
     ]
@@ -91,5 +91,5 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.points = dict(handed.points)
     entry.spans = HeldSpans(handed.spans)
     entry.writes = dict.fromkeys(handed.writes)
-    entry.patient = handed.patient
+    entry.no_wound = handed.no_wound
     return entry

@@ -38,10 +38,10 @@ from txndb.limits import (
 from txndb.ranges import api
 from txndb.ranges.command import (
     AbortCommand,
-    BoundCommand,
     CloseCommand,
     Command,
     DecideCommand,
+    FixBoundCommand,
     ForgetCommand,
     FreezeCommand,
     IngestCommand,
@@ -66,10 +66,10 @@ from txndb.ranges.lockitems import (
 )
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
 from txndb.ranges.meter import Meter
-from txndb.ranges.outputs import Answer, Handle, Handover, Lost, Outbox, WakeIn
+from txndb.ranges.outputs import Handle, Handover, NotifyWounded, Outbox, SendResponse, WakeIn
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
-from txndb.ranges.state import UNBOUNDED, Effect, Prepared, RangeState, Verdict
+from txndb.ranges.state import UNBOUNDED, Effect, PreparedAttempt, RangeState, Verdict
 from txndb.ranges.waits import Parked, Waits
 from txndb.storage import mvcc
 
@@ -85,7 +85,7 @@ ASK_AFTER_US: Final = 1_000_000
 LONG_US: Final = 3_000_000
 CLOSING_US: Final = 30_000_000
 """Timestamps are closed for this long after a historical read, even if nothing is written."""
-_BORDER: Final = AttemptId(b"border")
+_RANGE_ATTEMPT: Final = AttemptId(b"border")
 """The attempt id of proposals that concern the range itself."""
 
 Writing = OnePhaseCommand | PrepareCommand
@@ -135,7 +135,7 @@ class Leaseholder:
         clock: Clock,
         term: int,
         compile_program: Callable[[bytes], Matcher],
-        shelf: PageLru | None = None,
+        lru: PageLru | None = None,
     ) -> None:
         self.state = state
         self.clock = clock
@@ -154,7 +154,7 @@ class Leaseholder:
         """A freeze or a merge that has not applied yet. No request is served meanwhile."""
         self._leadership = leadership
         self._out = out
-        self._reader = ReplicaReader(state, clock, compile_program, shelf if shelf is not None else PageLru())
+        self._reader = ReplicaReader(state, clock, compile_program, lru if lru is not None else PageLru())
         self._waits = Waits(clock.source, out)
         self._proposals: dict[int, Proposal] = {}
         self._by_attempt: dict[bytes, Proposal] = {}
@@ -181,7 +181,7 @@ class Leaseholder:
             api.Describe: self._on_describe,
             api.LockSpan: self._on_lock_span,
             api.Ingest: self._on_ingest,
-            api.Bound: self._on_bound,
+            api.FixBound: self._on_bound,
             api.DowngradeLocks: self._on_downgrade_locks,
             api.SetMergeable: self._on_set_mergeable,
             api.Freeze: self._on_freeze,
@@ -199,7 +199,7 @@ class Leaseholder:
             ForgetCommand: self._complete_plain,
             SplitCommand: self._complete_plain,
             IngestCommand: self._complete_ingest,
-            BoundCommand: self._complete_bound,
+            FixBoundCommand: self._complete_bound,
             SetMergeableCommand: self._complete_plain,
             FreezeCommand: self._complete_plain,
             MergeCommand: self._complete_merge,
@@ -211,7 +211,7 @@ class Leaseholder:
         """Begin to serve, if it is time: called once the term's own no-op has applied, and again by `on_time` (L1)."""
         if self.serving:
             return True
-        wait_us = self._settling_us()
+        wait_us = self._serving_delay_us()
         if wait_us > 0:
             self._out.append(WakeIn(wait_us))
             return False
@@ -229,7 +229,7 @@ class Leaseholder:
         self._redispatch(self._waits.take_for_lease())
         return True
 
-    def _settling_us(self) -> int:
+    def _serving_delay_us(self) -> int:
         """How long a new leader has to wait before it serves: until its clock can be trusted, or `read_ts` would begin
         below what was read (T1), and until what has applied lies in the past (L1)."""
         if not self._leadership.clock_trusted():
@@ -281,7 +281,7 @@ class Leaseholder:
         """End the term, and answer every waiting request (L4). Proposed commands may still commit."""
         self.serving = False
         no, unknown = self._not_leading(), self._not_leading(unknown=True)
-        self._answer_all(self._waits.everyone(), no)
+        self._answer_all(self._waits.all_handles(), no)
         self._answer_all([waiter.handle[0] for waiter in self.locks.waiters()], no)
         for proposal in self._proposals.values():
             self._answer_all(proposal.handles, unknown)
@@ -297,7 +297,7 @@ class Leaseholder:
     # -- requests ------------------------------------------------------------------------------------------
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
-        """Answer a request now, or park it and return None. An `Answer` output then follows."""
+        """Answer a request now, or park it and return None. An `SendResponse` output then follows."""
         if self.frozen or self._merging is not None or self.state.freeze is not None:
             return self._not_leading()
         if (
@@ -357,7 +357,7 @@ class Leaseholder:
         if entry is not None:
             entry.asked_us, entry.heard_us = 0, now_us
 
-    def drop_dead(self, attempt: AttemptId) -> Prepared | None:
+    def drop_dead(self, attempt: AttemptId) -> PreparedAttempt | None:
         """Drop an attempt whose gateway has forgotten it or is dead (K5). An unproposed entry is removed, and the
         record of a prepared one is returned for recovery (M7)."""
         entry = self.locks.entries.get(attempt)
@@ -382,7 +382,7 @@ class Leaseholder:
             and not self.locks.entries
             and not self._proposals
             and not self._commit_waits
-            and not self._waits.everyone()
+            and not self._waits.all_handles()
         )
 
     # -- time and the lease --------------------------------------------------------------------------------
@@ -450,7 +450,7 @@ class Leaseholder:
     # -- answering -----------------------------------------------------------------------------------------
 
     def _answer(self, handle: Handle, response: api.Response) -> None:
-        self._out.append(Answer(handle, response))
+        self._out.append(SendResponse(handle, response))
 
     def reasons(self) -> dict[Handle, str]:
         """Describe what each unanswered request waits for."""
@@ -463,7 +463,7 @@ class Leaseholder:
 
     def _answer_all(self, handles: list[Handle], response: api.Response) -> None:
         for handle in handles:
-            self._out.append(Answer(handle, response))
+            self._out.append(SendResponse(handle, response))
 
     def _redispatch(self, parked: list[Parked]) -> None:
         """Dispatch parked requests again, for as long as a step may last: hundreds of scans, each of a page, may have
@@ -488,7 +488,7 @@ class Leaseholder:
                 wounded_by = self._wounded(entry.attempt, "", b"")
                 for waiter in waiters:
                     self._answer(waiter.handle[0], wounded_by)
-                self._out.append(Lost(entry, wounded_by))
+                self._out.append(NotifyWounded(entry, wounded_by))
             self._redispatch([waiter.handle for waiter in granted])
 
     def _wounded(self, attempt: bytes, reason: str, key: bytes) -> api.Wounded:
@@ -571,16 +571,16 @@ class Leaseholder:
         moved = self._moved(request.keys)
         if moved is not None:
             return moved
-        entry = self._open(request.txn, request.token, request.patient)
+        entry = self._open(request.txn, request.token, request.no_wound)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.keys[0])
         if request.wait_policy == api.SKIP_LOCKED or request.mode == FREE_ONLY:
-            return self._get_free(request, entry, handle)
+            return self._get_skip_locked(request, entry, handle)
         items = items_of_keys(request.keys, request.mode)
         gather = self._reader.gather_run if items[0][1] is not None else self._reader.gather
         if len(items) >= RUN_MIN and request.mode == EXCLUSIVE and are_ascending(request.keys):
             if entry.has_many_points:
-                items = self.locks.in_one(entry, request.keys) or items
+                items = self.locks.covering_span(entry, request.keys) or items
         if not self._acquire(entry, items, handle, request):
             return None
         if not request.want_values:  # for a write: its bound will be above all versions here (M3, T4)
@@ -588,7 +588,7 @@ class Leaseholder:
         found = gather(request.keys, NEWEST)
         return api.ANSWER_TOO_LARGE if found is None else api.Values(entry.token, *found)
 
-    def _get_free(self, request: api.Get, entry: LockEntry, handle: Handle) -> api.Response | None:
+    def _get_skip_locked(self, request: api.Get, entry: LockEntry, handle: Handle) -> api.Response | None:
         """Lock and read those keys that no running transaction has locked in a conflicting mode."""
         mode = min(request.mode, EXCLUSIVE)
         free: list[bytes] = []
@@ -603,16 +603,16 @@ class Leaseholder:
         values = dict(zip(free, found[0], strict=True))
         return api.Values(entry.token, [values.get(key) for key in request.keys], found[1], tuple(skipped))
 
-    def _open(self, txn: api.TxnMeta, token: bytes, patient: bool = False) -> LockEntry | None:
+    def _open(self, txn: api.TxnMeta, token: bytes, no_wound: bool = False) -> LockEntry | None:
         entry = self.locks.open(txn, token)
         if entry is None or entry.state is not EntryState.ACTIVE:
             return None
         if not entry.heard_us:
             entry.heard_us = self.clock.source.monotonic_us()
             if entry.downgrade_number is not None:  # its first request
-                entry.patient = patient
-        if entry.patient and not patient:  # from now on age decides, and it may block an older transaction
-            entry.patient = False
+                entry.no_wound = no_wound
+        if entry.no_wound and not no_wound:  # from now on age decides, and it may block an older transaction
+            entry.no_wound = False
             self.locks.pump()
             return self.locks.find(entry.attempt, entry.token)
         return entry
@@ -633,7 +633,7 @@ class Leaseholder:
         moved = self._moved_span(request.start, request.end)
         if moved is not None:
             return moved
-        entry = self._open(request.txn, request.token, request.patient)
+        entry = self._open(request.txn, request.token, request.no_wound)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.start)
         page = self._reader.page(request, NEWEST)
@@ -704,7 +704,7 @@ class Leaseholder:
         free_until = request.end
         for entry in self.locks.committing(request.start, request.end, request.at):
             first = self._pending(entry, request.start, request.end)
-            if first is None or entry.attempt == request.beside:
+            if first is None or entry.attempt == request.committing_attempt:
                 continue
             if first <= request.start or request.reverse:
                 self._wait_for_part(entry, max(first, request.start), handle, request)
@@ -785,7 +785,7 @@ class Leaseholder:
             self._waits.for_time(wait_us, handle, request)
         return wait_us > 0
 
-    def _is_held_back(self, handle: Handle, request: api.OnePhase | api.Prepare | api.Ingest) -> bool:
+    def _park_if_throttled(self, handle: Handle, request: api.OnePhase | api.Prepare | api.Ingest) -> bool:
         """Park a write while writes are throttled. System rows are exempt: every read needs a catalog lease."""
         if not isinstance(request, api.Ingest) and all(
             key.startswith((META, CLUSTER)) for key, _ in request.writes
@@ -838,7 +838,7 @@ class Leaseholder:
         if self._split is not None and self._cut() is not None:
             self._waits.for_split(handle, request)
             return None
-        if self.writes_from_us and self._is_held_back(handle, request):
+        if self.writes_from_us and self._park_if_throttled(handle, request):
             return None
         if isinstance(request, api.Prepare) and request.staged:
             return entry, UNBOUNDED
@@ -856,7 +856,7 @@ class Leaseholder:
         entry, bound = checked
         if bound > request.not_after:  # the catalog lease does not reach the final c (D1)
             self._end_entry(entry)
-            return api.Wounded("its catalogue lease ended before its commit timestamp", request.anchor)
+            return api.Wounded("its catalog lease ended before its commit timestamp", request.anchor)
         command = OnePhaseCommand(
             self.term,
             self.state.descriptor.generation,
@@ -893,7 +893,7 @@ class Leaseholder:
         self._propose_entry(command, entry, bound, [key for key, _ in request.writes], handle)
         return None
 
-    def _on_bound(self, request: api.Bound, handle: Handle) -> api.Response | None:
+    def _on_bound(self, request: api.FixBound, handle: Handle) -> api.Response | None:
         """Fix the bound once all parts are staged. From now on, readers above b wait for them (M3)."""
         attempt = request.txn.attempt
         known = self._known_outcome(attempt, request.anchor, handle)
@@ -906,9 +906,9 @@ class Leaseholder:
         prepared = self.state.prepares.get(attempt)
         if prepared is None:
             # This range lies between two keys of a part, or the attempt has an outcome, which the anchor reports.
-            return api.Bounded(Timestamp(0), descriptor.start, descriptor.end)
+            return api.BoundFixed(Timestamp(0), descriptor.start, descriptor.end)
         if prepared.is_complete:
-            return api.Bounded(prepared.bound, descriptor.start, descriptor.end)
+            return api.BoundFixed(prepared.bound, descriptor.start, descriptor.end)
         if attempt in self._by_attempt:
             self._waits.for_end_of(attempt, handle, request)
             return None
@@ -919,7 +919,9 @@ class Leaseholder:
         if self._waits_for(bound, handle, request):
             return None
         entry = self.locks.entries.get(attempt)
-        self._propose(BoundCommand(self.term, descriptor.generation, attempt, bound), attempt, entry, handle)
+        self._propose(
+            FixBoundCommand(self.term, descriptor.generation, attempt, bound), attempt, entry, handle
+        )
         if entry is not None:
             entry.bound = min(entry.bound, bound)
         return None
@@ -951,7 +953,7 @@ class Leaseholder:
             self._waits.for_split(handle, request)
             return None
         at = request.at or self._bound(Timestamp(0))
-        if self._waits_for(at, handle, request) or self._is_held_back(handle, request):
+        if self._waits_for(at, handle, request) or self._park_if_throttled(handle, request):
             return None
         generation = self.state.descriptor.generation
         if request.at:
@@ -1093,7 +1095,7 @@ class Leaseholder:
         """Never answer `Moved`: the request's number must be recorded here. Keys that a split took stay locked."""
         entry = self.locks.find(request.txn.attempt, request.token)
         if entry is not None:
-            self.locks.loosen(entry, request)
+            self.locks.downgrade(entry, request)
         return api.Ok()
 
     def _on_describe(self, request: api.Describe, handle: Handle) -> api.Response | None:
@@ -1144,17 +1146,19 @@ class Leaseholder:
         here = self.state.descriptor
         if not here.contains(request.key):
             return api.Moved([here])
-        if here.start != request.key or here.loose == request.loose:
+        if here.start != request.key or here.mergeable == request.mergeable:
             return api.Ok()
-        self._propose(SetMergeableCommand(self.term, here.generation, request.loose), _BORDER, None, handle)
+        self._propose(
+            SetMergeableCommand(self.term, here.generation, request.mergeable), _RANGE_ATTEMPT, None, handle
+        )
         return None
 
     def _on_freeze(self, request: api.Freeze, handle: Handle) -> api.Response | None:
         here = self.state.descriptor
-        if not self.is_at_rest() or not here.loose:
+        if not self.is_at_rest() or not here.mergeable:
             return api.Moved([])
         command = FreezeCommand(self.term, here.generation, request.left, self.read_ts)
-        self._merging = self._propose(command, _BORDER, None, handle)
+        self._merging = self._propose(command, _RANGE_ATTEMPT, None, handle)
         return None
 
     def _on_merge(self, request: api.Merge, handle: Handle) -> api.Response | None:
@@ -1162,10 +1166,12 @@ class Leaseholder:
         if here != request.left:
             return api.Moved([here])
         if right is None:
-            self._propose(SetMergeableCommand(self.term, here.generation, here.loose), _BORDER, None, handle)
+            self._propose(
+                SetMergeableCommand(self.term, here.generation, here.mergeable), _RANGE_ATTEMPT, None, handle
+            )
         elif self.is_at_rest() and here.may_merge(right):
             self._merging = self._propose(
-                MergeCommand(self.term, here.generation, right), _BORDER, None, handle
+                MergeCommand(self.term, here.generation, right), _RANGE_ATTEMPT, None, handle
             )
         else:
             return api.Moved([])
@@ -1180,7 +1186,7 @@ class Leaseholder:
         if request.key == descriptor.start:
             return (
                 api.Ok()
-                if request.loose
+                if request.mergeable
                 else self._on_set_mergeable(api.SetMergeable(request.key, False), handle)
             )
         if request.right_id <= descriptor.merged_id_max:
@@ -1199,7 +1205,7 @@ class Leaseholder:
                 return None
         replicas = tuple(make_replica_id(node_of(r), 1) for r in descriptor.replicas)
         command = SplitCommand(
-            self.term, descriptor.generation, request.key, request.right_id, replicas, request.loose
+            self.term, descriptor.generation, request.key, request.right_id, replicas, request.mergeable
         )
         split_id = AttemptId(b"split" + request.right_id.to_bytes(8, "big"))
         self._split = self._propose(command, split_id, None, handle)
@@ -1318,7 +1324,7 @@ class Leaseholder:
             self._answer_all(proposal.handles, api.Wounded("its prepare record is gone"))
             return
         descriptor = self.state.descriptor
-        self._answer_all(proposal.handles, api.Bounded(prepared.bound, descriptor.start, descriptor.end))
+        self._answer_all(proposal.handles, api.BoundFixed(prepared.bound, descriptor.start, descriptor.end))
 
     def _complete_resolve(self, proposal: Proposal, effect: Effect) -> None:
         assert isinstance(proposal.command, ResolveCommand)

@@ -37,7 +37,7 @@ from txndb.ranges.api import DowngradeLocks, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.spans import HeldSpans
 
-CAUSES_KEPT = 1024
+WOUND_CAUSES_MAX = 1024
 MANY_KEYS = 64
 """For more keys than this, first check whether a single span covers them all."""
 REBUILD_POINTS_MIN = 1024
@@ -80,7 +80,7 @@ class LockEntry:
         "decided",
         "downgrade_number",
         "heard_us",
-        "patient",
+        "no_wound",
         "points",
         "resolved",
         "spans",
@@ -110,14 +110,14 @@ class LockEntry:
         """Since when its gateway owes an answer on whether the attempt is alive (monotonic), or 0."""
         self.heard_us = 0
         """When the gateway was last known to hold this attempt (monotonic)."""
-        self.patient = False
+        self.no_wound = False
         self.downgrade_number: int | None = None
         """The number of its last `DowngradeLocks`. None in a transferred entry, which downgrades nothing any more."""
 
     def may_wound(self, holder: LockEntry) -> bool:
         """Whether this entry wounds a conflicting holder instead of waiting for it (K3, C3)."""
         younger = holder.state is EntryState.ACTIVE and self.age < holder.age
-        return younger and not (self.patient and holder.patient)
+        return younger and not (self.no_wound and holder.no_wound)
 
     def __repr__(self) -> str:
         return f"<{self.attempt.hex()[-6:]} {self.state.name}>"
@@ -251,7 +251,7 @@ class LockTable:
         if len(self._waiters) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
             raise LimitError(f"more than {LOCK_WAITERS_MAX} requests wait for locks of range {self.range_id}")
         request = Waiter(entry, missing, handle, due_us)
-        blocked = self._settle_conflicts(request) or self._older_waits(request)
+        blocked = self._wound_conflicting(request) or self._older_waits(request)
         if not blocked:
             self._grant(entry, missing)
         else:
@@ -270,9 +270,9 @@ class LockTable:
         return False
 
     def _waits_conflict(self, a: Waiter, b: Waiter) -> bool:
-        return not (a.entry.patient and b.entry.patient) and a.wanted.conflicts(b.wanted)
+        return not (a.entry.no_wound and b.entry.no_wound) and a.wanted.conflicts(b.wanted)
 
-    def _settle_conflicts(self, request: Waiter) -> bool:
+    def _wound_conflicting(self, request: Waiter) -> bool:
         """Wound every younger ACTIVE holder that conflicts (K3), and return whether any other holder remains."""
         blocked = False
         entry = request.entry
@@ -388,7 +388,7 @@ class LockTable:
         waiters = self.waiters_of(entry)
         self._remove(entry)
         self.causes[entry.attempt] = (key, winner.attempt)
-        if len(self.causes) > CAUSES_KEPT:
+        if len(self.causes) > WOUND_CAUSES_MAX:
             del self.causes[next(iter(self.causes))]
         self.wounded.append((entry, waiters))
 
@@ -410,7 +410,7 @@ class LockTable:
         entry.spans.cut_below(end)
         self._spans_shrank(entry)
 
-    def loosen(self, entry: LockEntry, request: DowngradeLocks) -> None:
+    def downgrade(self, entry: LockEntry, request: DowngradeLocks) -> None:
         """Downgrade or release some of an entry's locks, and grant the waiters that can go on."""
         if (
             entry.state is not EntryState.ACTIVE
@@ -476,7 +476,7 @@ class LockTable:
             self._waiters = [w for w in self._waiters if not (w.due_us and w.due_us <= now_us)]
             for waiter in over:
                 entry = waiter.entry
-                if not (entry.points or entry.spans or entry.patient or self.waiters_of(entry)):
+                if not (entry.points or entry.spans or entry.no_wound or self.waiters_of(entry)):
                     if (
                         self.entries.get(entry.attempt) is entry
                     ):  # it may have been removed with another waiter
@@ -525,7 +525,7 @@ class LockTable:
             passed: list[Waiter] = []
             for waiter in self._waiters:
                 before = len(self.wounded)
-                blocked = self._settle_conflicts(waiter) or any(
+                blocked = self._wound_conflicting(waiter) or any(
                     older.entry is not waiter.entry and self._waits_conflict(older, waiter)
                     for older in passed
                 )
@@ -580,12 +580,12 @@ class LockTable:
                 page = keys[first : first + GET_KEYS_MAX]
                 found = items_of_keys(page, EXCLUSIVE)
                 if len(items) >= POINTS_MAX and len(found) > 1 and not is_awaited(page[0], page[-1] + b"\0"):
-                    found = self.in_one(entry, page) or found
+                    found = self.covering_span(entry, page) or found
                 items += found
         self._grant(entry, items)  # in one call, or many points would be sorted repeatedly
         return entry
 
-    def in_one(self, entry: LockEntry, keys: Sequence[bytes]) -> list[Item]:
+    def covering_span(self, entry: LockEntry, keys: Sequence[bytes]) -> list[Item]:
         """Return one exclusive span from the first to the last of these ascending keys. Returns no item if another
         entry has a lock there, or if the keys belong to two tables, since others may use the keys in between."""
         start, end = keys[0], keys[-1] + b"\0"
@@ -618,7 +618,7 @@ class LockTable:
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
             twin = LockEntry(entry.txn, entry.token)
             twin.state, twin.bound, twin.heard_us = entry.state, entry.bound, entry.heard_us
-            twin.decided, twin.patient = entry.decided, entry.patient
+            twin.decided, twin.no_wound = entry.decided, entry.no_wound
             left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
             twin.points = {k: m for k, m in entry.points.items() if k >= cut}
             for s, e, m in entry.spans:

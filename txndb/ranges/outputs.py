@@ -38,14 +38,14 @@ class Handover:
         return self.generation in (0, descriptor.generation) or self.end == descriptor.end
 
 
-class Answer(NamedTuple):
+class SendResponse(NamedTuple):
     """Send an answer."""
 
     handle: Handle
     response: api.Response
 
 
-class Lost(NamedTuple):
+class NotifyWounded(NamedTuple):
     """Notify the entry's gateway that its transaction was wounded."""
 
     entry: LockEntry
@@ -62,11 +62,11 @@ class RaftReady(NamedTuple):
     """The Raft machine has something to persist, send or apply."""
 
 
-class Serves(NamedTuple):
+class StartedServing(NamedTuple):
     """The replica has become a serving leaseholder."""
 
 
-class Redescribed(NamedTuple):
+class DescriptorChanged(NamedTuple):
     """The range's descriptor changed."""
 
     descriptor: RangeDescriptor
@@ -102,12 +102,12 @@ class ComputeChecksum(NamedTuple):
 
 
 Output = (
-    Answer
-    | Lost
+    SendResponse
+    | NotifyWounded
     | WakeIn
     | RaftReady
-    | Serves
-    | Redescribed
+    | StartedServing
+    | DescriptorChanged
     | SplitApplied
     | Collected
     | MergeApplied

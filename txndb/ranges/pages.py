@@ -7,7 +7,7 @@ Invariants:
 1. A page holds the rows of all keys in [start, end) that are visible at its `newest`, the highest timestamp of their
    versions, and at any later one.
 2. Pages of a range do not overlap.
-3. A node's pages take at most `KEPT_PAGES_BYTES_MAX`, and the least recently used is evicted first.
+3. A node's pages take at most `PAGE_CACHE_BYTES_MAX`, and the least recently used is evicted first.
 
 The cache is in memory only, per replica. Historical reads do not use it.
 """
@@ -20,7 +20,7 @@ from collections import OrderedDict
 import msgspec
 
 from txndb.ids import Timestamp
-from txndb.limits import KEPT_PAGES_BYTES_MAX
+from txndb.limits import PAGE_CACHE_BYTES_MAX
 
 
 class Page(msgspec.Struct, eq=False):
@@ -31,7 +31,7 @@ class Page(msgspec.Struct, eq=False):
     newest: Timestamp
     rows: bytes
     home: PageCache
-    shelf: PageLru
+    lru: PageLru
 
     @property
     def size(self) -> int:
@@ -42,7 +42,7 @@ class Page(msgspec.Struct, eq=False):
 class PageLru:
     """The pages of all ranges of a node, the least recently used first."""
 
-    def __init__(self, bytes_max: int = KEPT_PAGES_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = PAGE_CACHE_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
         self.bytes = 0
         self.pages: OrderedDict[Page, None] = OrderedDict()
@@ -83,21 +83,21 @@ class PageCache:
         place = bisect_right(self.starts, start)
         return min(self.starts[place], end) if place < len(self.starts) else end
 
-    def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, shelf: PageLru) -> None:
+    def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, lru: PageLru) -> None:
         """Cache the rows that a scan found in [start, end), where no newer version exists."""
         place = bisect_left(self.starts, start)
         if place < len(self.starts) and self.starts[place] < end:
             return
         if place and self._pages[self.starts[place - 1]].end > start:
             return
-        page = self._pages[start] = Page(start, end, newest, rows, self, shelf)
+        page = self._pages[start] = Page(start, end, newest, rows, self, lru)
         self.starts.insert(place, start)
-        shelf.add(page)
+        lru.add(page)
 
     def remove(self, page: Page) -> None:
         del self.starts[bisect_left(self.starts, page.start)]
         del self._pages[page.start]
-        page.shelf.remove(page)
+        page.lru.remove(page)
 
     def on_writes(self, lowest: bytes, highest: bytes) -> None:
         """Invalidate the pages from `lowest` to `highest`, after a write of many keys between them."""

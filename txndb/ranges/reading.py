@@ -27,12 +27,12 @@ class ReplicaReader:
     """Reads the state of one replica."""
 
     def __init__(
-        self, state: RangeState, clock: Clock, compile_program: Callable[[bytes], Matcher], shelf: PageLru
+        self, state: RangeState, clock: Clock, compile_program: Callable[[bytes], Matcher], lru: PageLru
     ) -> None:
         self.state = state
         self.clock = clock
         self._compile = compile_program
-        self._shelf = shelf
+        self._lru = lru
 
     def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
         """Return the values as of `at` and the newest version among them, or None as soon as they exceed the size of a
@@ -87,7 +87,7 @@ class ReplicaReader:
         monotonic_us = self.clock.source.monotonic_us
         over_us = monotonic_us() + SCAN_PAGE_US_MAX
         if isinstance(matches, mvcc.ScanReducer):
-            return self._digest(matches, start, request.end, at, over_us)
+            return self._reduce(matches, start, request.end, at, over_us)
         predicate = None if matches is None else (lambda _, value: matches(value))
         limit = min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX)
         return mvcc.scan(
@@ -102,7 +102,7 @@ class ReplicaReader:
             is_over=lambda: monotonic_us() >= over_us,
         )
 
-    def _digest(
+    def _reduce(
         self, digester: mvcc.ScanReducer, start: bytes, end: bytes, at: Timestamp, over_us: int
     ) -> mvcc.ScanPage:
         """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
@@ -114,7 +114,7 @@ class ReplicaReader:
         while True:
             page = kept.at(start, end, at) if quick else None
             if page is not None:
-                self._shelf.use(page)
+                self._lru.use(page)
                 rows, reached = page.rows, page.end
                 newest = max(newest, page.newest)
             else:
@@ -124,7 +124,7 @@ class ReplicaReader:
                 if (
                     quick and reached < end and at >= state.max_applied_ts
                 ):  # short spans would fill the cache with small pages
-                    kept.keep(start, reached, Timestamp(found.newest), rows, self._shelf)
+                    kept.keep(start, reached, Timestamp(found.newest), rows, self._lru)
             examined += PAGE_ROWS_MAX
             start = reached
             size = take(rows)

@@ -41,13 +41,13 @@ from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
 from txndb.ranges.outputs import (
     Collected,
     ComputeChecksum,
+    DescriptorChanged,
     MergeApplied,
     NeedsSnapshot,
     Outbox,
     RaftReady,
-    Redescribed,
-    Serves,
     SplitApplied,
+    StartedServing,
 )
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import ReplicaReader
@@ -116,7 +116,7 @@ class Replica:
         self.proposed_bytes = 0
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8); 0: at any rate."""
-        raft.farewell = self._farewell
+        raft.handover_payload = self._handover_payload
         self._room = room
         self._clock = clock
         self._compile = compile_program
@@ -278,7 +278,7 @@ class Replica:
                 if isinstance(effect.command, GcCommand | OutcomeGcCommand):
                     self.out.append(Collected(effect))
         if state.descriptor.generation != generation:
-            self.out.append(Redescribed(state.descriptor))
+            self.out.append(DescriptorChanged(state.descriptor))
         if leaseholder is not None and not leaseholder.serving and state.applied_term == leaseholder.term:
             self._maybe_serve(leaseholder)
 
@@ -288,7 +288,7 @@ class Replica:
             return
         if leaseholder.maybe_serve(self._handover_of(leaseholder.term)):
             self.handover = None
-            self.out.append(Serves())
+            self.out.append(StartedServing())
 
     def _handover_of(self, term: int) -> Handover | None:
         """Return the handover for this term. It is valid in no other (L4)."""
@@ -305,9 +305,9 @@ class Replica:
 
     # -- administration ------------------------------------------------------------------------------------
 
-    def lose_state(self) -> None:
+    def discard_state(self) -> None:
         """Stop serving, because the replica's data is deleted or now belongs to another replica."""
-        self.raft.lose_state()
+        self.raft.discard_state()
         self.forget_state()
         self.out.append(RaftReady())
 
@@ -325,7 +325,7 @@ class Replica:
         finally:
             self.out.append(RaftReady())  # the group has unquiesced in any case
 
-    def _farewell(self) -> bytes:
+    def _handover_payload(self) -> bytes:
         return self.leaseholder.freeze() if self.leaseholder is not None else b""
 
     def _on_transfer(self, leaseholder: Leaseholder, request: api.TransferLease) -> api.Response:

@@ -22,7 +22,7 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
     state = reader.state
     if not state.descriptor.contains_span(start, end):
         return None
-    if not state.gc_threshold <= request.at <= settled_ts(state, start, end):
+    if not state.gc_threshold <= request.at <= readable_ts(state, start, end):
         return None
     if isinstance(request, api.SnapshotGet):
         found = reader.gather(request.keys, request.at)
@@ -33,7 +33,7 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
         return api.Refused(error.code, error.message, error.detail)
 
 
-def settled_ts(state: RangeState, start: bytes, end: bytes) -> Timestamp:
+def readable_ts(state: RangeState, start: bytes, end: bytes) -> Timestamp:
     """The newest timestamp at which this replica knows all of [start, end)."""
     undecided = (one.bound - 1 for one in state.prepares.values() if one.part_of(start, end) is not None)
     return Timestamp(min([state.closed_ts, *undecided]))

@@ -30,11 +30,11 @@ from txndb.ranges import keys
 from txndb.ranges.api import ABORTED, COMMITTED, TxnMeta, Write
 from txndb.ranges.command import (
     AbortCommand,
-    BoundCommand,
     ChecksumCommand,
     CloseCommand,
     Command,
     DecideCommand,
+    FixBoundCommand,
     ForgetCommand,
     FreezeCommand,
     GcCommand,
@@ -84,7 +84,7 @@ class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     writes: list[Write]
 
 
-class Prepared:
+class PreparedAttempt:
     """An attempt's prepare record in memory: the parts it was prepared in, each a record of its own in the engine."""
 
     __slots__ = ("anchor", "bound", "is_complete", "parts", "txn")
@@ -162,7 +162,7 @@ class Applied(msgspec.Struct, frozen=True, array_like=True, gc=False):
     max_applied_ts: Timestamp
 
 
-class Settings(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class RangeSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The rarely changing part of a range's state: the descriptor and the thresholds."""
 
     descriptor: RangeDescriptor
@@ -178,7 +178,7 @@ class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False
     replica_id: ReplicaId
     partial: RangeDescriptor | None = None
     """Chunks of a snapshot may lie in this descriptor's spans (G8)."""
-    swallowed: bool = False
+    merged_away: bool = False
     """The range was merged into its left neighbour, and its tombstone is still to be written (P3)."""
     former: RangeDescriptor | None = None
     """The descriptor of the deleted state, by which replica GC checks whether the range still exists (G5)."""
@@ -223,7 +223,7 @@ _decode_outcome = msgspec.msgpack.Decoder(OutcomeRecord).decode
 _decode_prepare = msgspec.msgpack.Decoder(PrepareRecord).decode
 _decode_decision = msgspec.msgpack.Decoder(DecisionRecord).decode
 _decode_applied = msgspec.msgpack.Decoder(Applied).decode
-_decode_settings = msgspec.msgpack.Decoder(Settings).decode
+_decode_settings = msgspec.msgpack.Decoder(RangeSettings).decode
 _READ_THE_ENGINE = (GcCommand, OutcomeGcCommand, ChecksumCommand)
 
 
@@ -234,7 +234,7 @@ class RangeState:
         self,
         engine: Engine,
         replica_id: ReplicaId,
-        settings: Settings,
+        settings: RangeSettings,
         applied: Applied,
     ) -> None:
         self.engine = engine
@@ -248,7 +248,7 @@ class RangeState:
         self.applied_index = applied.index
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
-        self.prepares: dict[bytes, Prepared] = {}
+        self.prepares: dict[bytes, PreparedAttempt] = {}
         self.dead = DeadSpans()
         """The spans in which scans have found only deleted rows."""
         self.pages = PageCache()
@@ -273,7 +273,7 @@ class RangeState:
             GcCommand: self._on_gc,
             OutcomeGcCommand: self._on_outcome_gc,
             IngestCommand: self._on_ingest,
-            BoundCommand: self._on_bound,
+            FixBoundCommand: self._on_bound,
             FreezeCommand: self._on_freeze,
             ThawCommand: self._on_thaw,
             MergeCommand: self._on_merge,
@@ -286,7 +286,7 @@ class RangeState:
         prefix = keys.prepare_prefix(self.range_id)
         for key, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
             record = _decode_prepare(value)
-            prepared = self.prepares.setdefault(record.txn.attempt, Prepared(record))
+            prepared = self.prepares.setdefault(record.txn.attempt, PreparedAttempt(record))
             number = keys.decode_prepare_part(key)
             if number == keys.BOUND_PART:
                 prepared.fix(record.bound)
@@ -362,8 +362,10 @@ class RangeState:
         handler = self._handlers[type(command)]
         return handler(batch, entry, command)  # type: ignore[operator,no-any-return]
 
-    def _settings(self) -> Settings:
-        return Settings(self.descriptor, self.outcome_gc_ts, self.gc_threshold, self.closed_ts, self.freeze)
+    def _settings(self) -> RangeSettings:
+        return RangeSettings(
+            self.descriptor, self.outcome_gc_ts, self.gc_threshold, self.closed_ts, self.freeze
+        )
 
     def _put_settings(self, batch: WriteBatch) -> None:
         batch.put(keys.settings_key(self.range_id), _encode(self._settings()))
@@ -420,7 +422,7 @@ class RangeState:
         batch.put(key, _encode(record))
         self._fresh_outcomes[key] = record
 
-    def _drop_prepare(self, batch: WriteBatch, attempt: AttemptId) -> Prepared | None:
+    def _drop_prepare(self, batch: WriteBatch, attempt: AttemptId) -> PreparedAttempt | None:
         prepared = self.prepares.pop(attempt, None)
         if prepared is not None:
             for number in prepared.parts:
@@ -428,11 +430,11 @@ class RangeState:
             self._drop_bound(batch, attempt, prepared)
         return prepared
 
-    def _drop_bound(self, batch: WriteBatch, attempt: AttemptId, prepared: Prepared) -> None:
+    def _drop_bound(self, batch: WriteBatch, attempt: AttemptId, prepared: PreparedAttempt) -> None:
         if prepared.is_complete:
             batch.delete(keys.prepare_key(self.range_id, attempt, keys.BOUND_PART))
 
-    def _put_part(self, batch: WriteBatch, range_id: RangeId, prepared: Prepared, number: int) -> None:
+    def _put_part(self, batch: WriteBatch, range_id: RangeId, prepared: PreparedAttempt, number: int) -> None:
         record = prepared.record(prepared.parts[number])
         batch.put(keys.prepare_key(range_id, prepared.txn.attempt, number), _encode(record))
 
@@ -460,7 +462,7 @@ class RangeState:
         prepared = self.prepares.get(attempt)
         if prepared is None:
             record = PrepareRecord(command.txn, command.bound, command.anchor, command.writes)
-            prepared = self.prepares[attempt] = Prepared(record)
+            prepared = self.prepares[attempt] = PreparedAttempt(record)
         missing = prepared.missing(command.writes)
         if missing:
             number = max(prepared.parts, default=-1) + 1  # derived from stored parts, as after a restart
@@ -478,7 +480,7 @@ class RangeState:
             batch.add(command.versions, len(entry.data))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
-    def _on_bound(self, batch: WriteBatch, entry: Entry, command: BoundCommand) -> Effect:
+    def _on_bound(self, batch: WriteBatch, entry: Entry, command: FixBoundCommand) -> Effect:
         prepared = self.prepares.get(command.attempt)
         if prepared is None:
             return Effect(entry.index, entry.term, command, Verdict.NO_RECORD)
@@ -561,8 +563,8 @@ class RangeState:
             command.right_replicas,
             generation,
             # Its replicas count from 1. Earlier releases, whose splits are never mergeable, pass the left's count on.
-            2 if command.loose else left.next_sequence,
-            loose=command.loose,
+            2 if command.mergeable else left.next_sequence,
+            mergeable=command.mergeable,
             neighbour=left.neighbour,
             merged_id_max=left.merged_id_max,
         )
@@ -581,19 +583,19 @@ class RangeState:
             for start, end in keys.replicated_spans(right):
                 batch.delete_range(start, end)
             return Effect(entry.index, entry.term, command, Verdict.APPLIED)
-        self._put_right(batch, right, mine)
+        self._put_right_half(batch, right, mine)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, right=right)
 
-    def _put_right(self, batch: WriteBatch, right: RangeDescriptor, mine: ReplicaId) -> None:
+    def _put_right_half(self, batch: WriteBatch, right: RangeDescriptor, mine: ReplicaId) -> None:
         """Write the initial state of the right half, apart from its share of the records (R1, T4)."""
-        settings = Settings(right, self.outcome_gc_ts, self.gc_threshold, self.closed_ts)
+        settings = RangeSettings(right, self.outcome_gc_ts, self.gc_threshold, self.closed_ts)
         batch.put(keys.settings_key(right.range_id), _encode(settings))
         applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, self.max_applied_ts)
         batch.put(keys.applied_key(right.range_id), _encode(applied))
         batch.put(keys.replica_key(right.range_id), mine.to_bytes(8, "big"))
 
     def _divide_prepare(
-        self, batch: WriteBatch, attempt: AttemptId, prepared: Prepared, command: SplitCommand
+        self, batch: WriteBatch, attempt: AttemptId, prepared: PreparedAttempt, command: SplitCommand
     ) -> None:
         """Give each half the writes of its keys, with the same b and anchor (R1). A half without any gets none (R4)."""
         if prepared.is_complete and any(part[-1][0] >= command.cut for part in prepared.parts.values()):
@@ -618,7 +620,7 @@ class RangeState:
 
     def _on_mergeable(self, batch: WriteBatch, entry: Entry, command: SetMergeableCommand) -> Effect:
         self.redescribe(
-            batch, replace(self.descriptor, loose=command.loose, generation=command.generation + 1)
+            batch, replace(self.descriptor, mergeable=command.mergeable, generation=command.generation + 1)
         )
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
@@ -657,7 +659,7 @@ class RangeState:
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
         self.unmeasured_bytes = 0
-        put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, swallowed=True))
+        put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, merged_away=True))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)
 
     def _on_close(self, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
@@ -747,12 +749,12 @@ class RangeState:
             raise InternalError(f"range {self.range_id}: the engine's applied index is not the state's")
 
 
-def birth_batch(
+def bootstrap_batch(
     batch: WriteBatch, descriptor: RangeDescriptor, replica_id: ReplicaId, max_applied_ts: Timestamp
 ) -> None:
     """Add a brand-new range's state to a batch (bootstrap)."""
     batch.put(
-        keys.settings_key(descriptor.range_id), _encode(Settings(descriptor, Timestamp(0), Timestamp(0)))
+        keys.settings_key(descriptor.range_id), _encode(RangeSettings(descriptor, Timestamp(0), Timestamp(0)))
     )
     applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, max_applied_ts)
     batch.put(keys.applied_key(descriptor.range_id), _encode(applied))
@@ -790,7 +792,7 @@ def read_marker(engine: Engine, range_id: RangeId) -> UninitializedMarker | None
     return None if value is None else msgspec.msgpack.decode(value, type=UninitializedMarker)
 
 
-def read_settings(data: bytes) -> Settings:
+def read_settings(data: bytes) -> RangeSettings:
     return _decode_settings(data)
 
 

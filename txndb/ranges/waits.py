@@ -24,7 +24,7 @@ from txndb.ranges.outputs import Handle, Outbox, WakeIn
 
 Parked = tuple[Handle, api.Request]
 
-Bounded = tuple[int, Parked]
+TimedWait = tuple[int, Parked]
 """A parked request with its deadline (monotonic)."""
 
 
@@ -34,10 +34,10 @@ class Waits:
     def __init__(self, time: TimeSource, out: Outbox) -> None:
         self._time = time
         self._out = out
-        self.at_lease: list[Bounded] = []
+        self.at_lease: list[TimedWait] = []
         """The requests that wait for the lease. Callers only read this and `at_end`."""
         self._for_split: list[Parked] = []
-        self.at_end: dict[bytes, list[Bounded]] = {}
+        self.at_end: dict[bytes, list[TimedWait]] = {}
         """For each attempt, the requests that wait for its end."""
         self._delayed: list[tuple[int, int, Parked]] = []
         self._delay_order = 0
@@ -147,7 +147,7 @@ class Waits:
         if self._sweep_us:
             self._out.append(WakeIn(self._sweep_us - now_us))
 
-    def everyone(self) -> list[Handle]:
+    def all_handles(self) -> list[Handle]:
         """Return the handles of all parked requests."""
         found = self._for_split + [parked for _, _, parked in self._delayed]
         for waiting in (self.at_lease, *self.at_end.values()):
@@ -159,7 +159,7 @@ class Waits:
         self.at_lease, self._for_split, self._delayed, self.at_end = [], [], [], {}
 
 
-def _split_overdue(waiting: list[Bounded], now_us: int, late: list[Handle]) -> tuple[list[Bounded], int]:
+def _split_overdue(waiting: list[TimedWait], now_us: int, late: list[Handle]) -> tuple[list[TimedWait], int]:
     """Return the requests that may keep waiting, and their first deadline. The others' handles go to `late`."""
     late += [parked[0] for due_us, parked in waiting if due_us <= now_us]
     left = [each for each in waiting if each[0] > now_us]

@@ -197,7 +197,7 @@ class NodeProcess:
             host_id=host_id(),
             limits=self._limits,
             settings=dict(config.settings),
-            speaks=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
+            binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
         return await Node.open(environment, options)
 

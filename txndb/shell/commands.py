@@ -253,7 +253,7 @@ COMMANDS: Final = {
     "\\ds": _relations("S", "sequences"),
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
-    "\\dp": Command(describe.list_privileges, "[PATTERN]", "rights and policies"),
+    "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),
     "\\z": Command(describe.list_privileges, "[PATTERN]", "the same"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
     "\\c": Command(_connect, "[DATABASE [USER] | URL]", "connect anew"),

@@ -122,7 +122,7 @@ def _describe_range(one: RangeDescriptor) -> str:
         found = decode_table_prefix(key) or decode_table_prefix(
             key + encode_int(0)
         )  # a table's start names no index
-        return f"the table with oid {found[0]}" if found else "the end" if key == KEY_MAX else "the catalogue"
+        return f"the table with oid {found[0]}" if found else "the end" if key == KEY_MAX else "the catalog"
 
     nodes = ", ".join(map(str, one.nodes()))
     return f"Range {one.range_id} (from {place(one.start)} to {place(one.end)}; nodes {nodes})"

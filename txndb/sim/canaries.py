@@ -100,15 +100,15 @@ CANARIES: Final = tuple(
         ("R1", "commits go on while a split is being proposed", SPLIT, (), False, ("C1",)),
         ("R3", "a token need not cover the spans of a commit", (), LOCKING, False, ("K1",)),
         ("R4", "a half without a write stays prepared after a split", ("split_prepared",)),
-        ("D1", "catalogue leases do not bound commit timestamps", (), DDL),
-        ("D2", "DDL does not wait for the users of the old catalogue", (), DDL),
+        ("D1", "catalog leases do not bound commit timestamps", (), DDL),
+        ("D2", "DDL does not wait for the users of the old catalog", (), DDL),
         ("D2-version", "DDL commits on top of a version it did not see", (), DDL),
         ("D3", "a running user's lease grows although the version changed", (), DDL),
         ("D4", "DDL's timestamp does not exceed used_ts and unreturned expiries", (), DDL),
         ("D5", "a lease that was asked back while it was being taken is used", (), DDL),
         ("D6", "an acquisition has an age of its own", (), DDL),
         ("D7", "CREATE INDEX reads the rows without locking them", (), DDL),
-        ("D9", "whoever runs goes on in a newer catalogue, whatever has changed in it", (), DDL),
+        ("D9", "whoever runs goes on in a newer catalog, whatever has changed in it", (), DDL),
         ("D10", "a catalog query reads whichever version its transaction has", (), DDL),
         ("G1", "a joint configuration counts its incoming voters only", ("move",)),
         ("G2", "a configuration is proposed before the last one is committed", ("move",)),
@@ -175,7 +175,7 @@ class Finding(msgspec.Struct, frozen=True):
         return statistics.median(self.distances) if self.distances else None
 
 
-class Look(msgspec.Struct, frozen=True):
+class SeedResult(msgspec.Struct, frozen=True):
     """The result of one seed. `by` names the check that caught the canary, or is empty."""
 
     seed: int
@@ -183,7 +183,7 @@ class Look(msgspec.Struct, frozen=True):
     violation: str = ""
 
 
-def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -> Iterator[Look]:
+def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -> Iterator[SeedResult]:
     """Yield one result per seed until `catches` seeds have caught the canary. A seed that also fails with every rule in
     place proves nothing, and is skipped."""
     found = 0
@@ -192,14 +192,14 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
         if found >= catches:
             return
         if not canary.may_show(broken.options(seed)):
-            yield Look(seed)
+            yield SeedResult(seed)
             continue
         report, _ = run_seed(broken, seed)
         if report.ok:
-            yield Look(seed)
+            yield SeedResult(seed)
         elif run_seed(request, seed)[0].ok:
             found += 1
-            yield Look(seed, catcher(broken, report), report.violation)
+            yield SeedResult(seed, catcher(broken, report), report.violation)
 
 
 def catcher(request: Request, report: Report) -> str:
@@ -210,7 +210,7 @@ def catcher(request: Request, report: Report) -> str:
     for sign, name in (
         ("election safety", "Raft's election safety"),
         ("state machine safety", "Raft's state machine safety"),
-        ("catalogue leases, invariant", "invariant of the catalogue leases"),
+        ("catalog leases, invariant", "invariant of the catalog leases"),
         ("race: ", "columns of racing DDL"),
         ("leases: ", "exclusion of leases"),
         ("promises: ", "promises of leaseholders"),
@@ -229,7 +229,7 @@ def catcher(request: Request, report: Report) -> str:
     return f"checker of {request.options(report.seed).workload}"
 
 
-def judge(canary: Canary, looks: Iterable[Look]) -> Finding:
+def judge(canary: Canary, looks: Iterable[SeedResult]) -> Finding:
     """Count seeds between catches."""
     caught: Counter[str] = Counter()
     distances = []

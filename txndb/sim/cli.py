@@ -109,7 +109,7 @@ def command(
     page = Path(trace) if trace and trace != "-" else None
     if page and (seeds or replay):
         raise click.UsageError("--trace FILE draws one run: give --seed.")
-    show = Show(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
+    show = ResultPrinter(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
     if replay is not None:
         failed = _replay(replay, show, debug)
     elif seeds is None:
@@ -144,7 +144,7 @@ def _drawn(page: Path, options: WorldOptions, parts: str) -> tuple[Report, list[
     return report, story
 
 
-def _replay(path: Path, show: Show, debug: bool) -> int:
+def _replay(path: Path, show: ResultPrinter, debug: bool) -> int:
     """Run a replay file, and return 1 if it ends in a violation."""
     try:
         replay = replays.load(path)
@@ -157,7 +157,7 @@ def _replay(path: Path, show: Show, debug: bool) -> int:
     return show.result(replay.options, replay.parts, report, story, f"txndb sim --replay {path}")
 
 
-class Show:
+class ResultPrinter:
     """Prints results in the requested format, and saves failing runs."""
 
     def __init__(self, *, as_json: bool, trace: bool, shrink: bool, save: Path | None) -> None:

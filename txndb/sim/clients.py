@@ -47,7 +47,7 @@ class ClientOptions(msgspec.Struct, frozen=True):
     """Share of transactions and autocommit statements that use the extended protocol."""
 
 
-class Manners:
+class ClientBehavior:
     """One client's behavior and its random streams. `options` may change during the run."""
 
     def __init__(
@@ -63,7 +63,7 @@ class Manners:
         self._messages = messages
         self._count = count
 
-    def speak(self, session: SqlSession) -> SqlSession:
+    def wrap_protocol(self, session: SqlSession) -> SqlSession:
         """Wrap the session if this client uses the extended protocol."""
         if self._messages is None or not self.options.extended:
             return session
@@ -97,13 +97,13 @@ class Manners:
 class SimConnection:
     """One client's connection to one gateway's process."""
 
-    def __init__(self, host: SimHost, timeout_us: int, manners: Manners | None = None) -> None:
+    def __init__(self, host: SimHost, timeout_us: int, behavior: ClientBehavior | None = None) -> None:
         assert host.incarnation is not None
         self._incarnation = host.incarnation
         self._host = host
         self._loop: VirtualLoop = host.shared.loop
         self._timeout_us = timeout_us
-        self._manners = manners
+        self._behavior = behavior
         self._session: SqlSession | None = None
         self._running: asyncio.Task[Any] | None = None
         """The node's task for this connection."""
@@ -116,11 +116,11 @@ class SimConnection:
 
     async def open(self, database: str = "defaultdb") -> None:
         """Log in."""
-        brain = self._host.brain
-        if self.broken or brain is None:
+        core = self._host.core
+        if self.broken or core is None:
             raise ConnectionLostError("not ready")
-        session = await self._remote(lambda: brain.new_session("root", database))
-        self._session = session if self._manners is None else self._manners.speak(session)
+        session = await self._remote(lambda: core.new_session("root", database))
+        self._session = session if self._behavior is None else self._behavior.wrap_protocol(session)
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
         """Run one statement; raises the node's `TxndbError`, or `ConnectionLostError`."""
@@ -128,19 +128,19 @@ class SimConnection:
         if self.broken or session is None:
             raise ConnectionLostError("the connection is closed")
         result: QueryResult
-        manners = self._manners
-        if manners is None:
+        behavior = self._behavior
+        if behavior is None:
             result = await self._remote(lambda: session.execute(sql, params))
             return result
-        if self.in_transaction and (idle_us := manners.idle_us()):
+        if self.in_transaction and (idle_us := behavior.idle_us()):
             await asyncio.sleep(idle_us / 1e6)
             if self.broken:
                 raise ConnectionLostError("the connection was reset while the client idled")
-        hang_up_us = manners.hang_up_after_us(sql)
+        hang_up_us = behavior.hang_up_after_us(sql)
         return await self._remote(lambda: session.execute(sql, params), hang_up_us)
 
     async def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Run work on the node's session that is more than a statement, such as COPY. It ignores `manners`."""
+        """Run work on the node's session that is more than a statement, such as COPY. It ignores `behavior`."""
         if self.broken:
             raise ConnectionLostError("the connection is closed")
         return await self._remote(lambda: work(cast(Session, self._session)))
@@ -236,20 +236,20 @@ class Client(RecordingClient):
         *,
         clients: int,
         timeout_us: int,
-        manners: Manners | None = None,
+        behavior: ClientBehavior | None = None,
         locking: bool = False,
     ) -> None:
         """With `locking`, all reads take locks, so that no clock error can affect them."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self._hosts = hosts
         self._timeout_us = timeout_us
-        self.manners = manners
+        self.behavior = behavior
         self._loop = hosts[0].shared.loop
 
     async def _open(self) -> SimConnection:
         hosts = [host for host in self._hosts if not host.lost]
         host = hosts[self.rng.randrange(len(hosts))]
-        fresh = SimConnection(host, self._timeout_us, self.manners)
+        fresh = SimConnection(host, self._timeout_us, self.behavior)
         await fresh.open()
         return fresh
 

@@ -32,7 +32,7 @@ Rows = list[tuple[Any, ...]]
 _PIECE_ROWS: Final = (1, 2, 7)
 _LOOKS_SHARE: Final = 0.3
 _PIECES_SHARE: Final = 0.3
-_GLANCES_SHARE: Final = 0.2
+_OPEN_PORTAL_SHARE: Final = 0.2
 _ENDED_SHARE: Final = 0.7
 _ROLLBACK_TO: Final = "ROLLBACK TO SAVEPOINT "
 _SAVEPOINT: Final = "SAVEPOINT "
@@ -42,14 +42,14 @@ class LookError(Exception):
     """A portal did not show its transaction's state as of the time it was bound."""
 
 
-class Answer(msgspec.Struct, frozen=True):
+class StatementResult(msgspec.Struct, frozen=True):
     """A statement's result."""
 
     tag: str
     rows: Rows = []
 
 
-class _Look:
+class _OpenPortal:
     """A half-read portal, and the rows that it must return in total."""
 
     def __init__(self, portal: str, sql: str, depth: int, rows: Rows, expected: Rows) -> None:
@@ -85,7 +85,7 @@ class ExtendedSession:
         self._batch = ""
         """The state of the open batch, as `status` reports it; "" if there is none."""
         self._savepoints: list[str] = []
-        self._looks: list[_Look] = []
+        self._looks: list[_OpenPortal] = []
         self._bound = 0
 
     @property
@@ -100,7 +100,7 @@ class ExtendedSession:
             self._savepoints, self._looks = [], []
             if self._extended and sql == "BEGIN" and self._rng.random() < 0.5:
                 self._batch = "T"
-                return Answer("BEGIN")
+                return StatementResult("BEGIN")
             if self._extended and not sql.startswith("BEGIN"):
                 return await self._alone(sql, params)
         if not self._extended:
@@ -188,7 +188,7 @@ class ExtendedSession:
             self._savepoints.append(sql.removeprefix(_SAVEPOINT))
         if sql.startswith(_ROLLBACK_TO):
             self._forget_after(sql.removeprefix(_ROLLBACK_TO))
-        if self._looks and self.status == "T" and self._rng.random() < _GLANCES_SHARE:
+        if self._looks and self.status == "T" and self._rng.random() < _OPEN_PORTAL_SHARE:
             look = self._rng.choice(self._looks)
             look.rows += (await self._more(look.portal, 1)).rows
         if not _is_query(sql):
@@ -202,8 +202,8 @@ class ExtendedSession:
         piece = await self._run(sql, params, max_rows=max_rows)
         rows = piece.rows + (await self._rest("", max_rows) if piece.suspended else [])
         if first is not None and first.suspended:
-            self._looks.append(_Look(portal, sql, len(self._savepoints), first.rows, rows))
-        return Answer(piece.tag, rows)
+            self._looks.append(_OpenPortal(portal, sql, len(self._savepoints), first.rows, rows))
+        return StatementResult(piece.tag, rows)
 
     def _forget_after(self, savepoint: str) -> None:
         """Portals end with the savepoint after which they were bound."""
@@ -237,7 +237,7 @@ class ExtendedSession:
                 pass
         else:
             await self._alone("COMMIT")
-        return Answer("COMMIT")
+        return StatementResult("COMMIT")
 
     async def _end(self, sql: str) -> QueryResult:
         """COMMIT or ROLLBACK; a batch that has failed was rolled back, and ends with its Sync."""
@@ -245,7 +245,7 @@ class ExtendedSession:
         if not failed:
             return await self._alone(sql)
         await self._next().sync()
-        return Answer("ROLLBACK")
+        return StatementResult("ROLLBACK")
 
 
 def _is_query(sql: str) -> bool:

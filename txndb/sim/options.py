@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.policy import Settings
+from txndb.cluster.policy import ClusterSettings
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
 from txndb.sim.clients import ClientOptions
 from txndb.sim.machine.clocks import ClockOptions
@@ -178,7 +178,7 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The faults and actions of the nemesis and the operator, or None to draw them during the run."""
     churn_kinds: tuple[str, ...] = ()
     churn_every_us: int = 500_000
-    settings: Settings = Settings()
+    settings: ClusterSettings = ClusterSettings()
     first_version: int = BINARY_VERSION
     """The cluster version that all nodes run at first. The operator's `upgrade` replaces their programs."""
 
@@ -304,9 +304,9 @@ def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
         fault_kinds=options.fault_kinds + loss,
         churn_kinds=tuple(kind for kind in drawn or ["move"] for _ in range(CHURN_KINDS[kind])),
         churn_every_us=rng.choice((150_000, 400_000)),
-        settings=Settings(
+        settings=ClusterSettings(
             node_dead_after=rng.choice((2_000_000, 4_000_000)),
-            snapshot_rate=rng.choice((200_000, Settings().snapshot_rate)),
+            snapshot_rate=rng.choice((200_000, ClusterSettings().snapshot_rate)),
             range_split_load=100_000,
             range_merge_after=rng.choice((1, 500_000)),
             consistency_check_interval=rng.choice((0, 4_000_000)),

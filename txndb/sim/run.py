@@ -126,7 +126,7 @@ def stop_in_debugger(world: World, error: Exception) -> None:
         debugger.interaction(None, error.__traceback__)
 
 
-def _settle_in(parts: str) -> None:
+def _preload(parts: str) -> None:
     """Load what all runs need in a new process, and exclude it from garbage collection."""
     load_parts(parts)
     gc.collect()
@@ -145,7 +145,7 @@ def run_seeds(
     with ProcessPoolExecutor(
         jobs,
         get_context("forkserver"),
-        initializer=_settle_in,
+        initializer=_preload,
         initargs=(request.parts,),
         max_tasks_per_child=SEEDS_PER_PROCESS,
     ) as pool:

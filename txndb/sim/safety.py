@@ -30,15 +30,15 @@ class RaftWatch:
 
     def look(self, host: SimHost) -> str:
         """Compare one machine with all earlier observations. Return a violation, or an empty string."""
-        brain = host.brain
-        if brain is None:
+        core = host.core
+        if core is None:
             return ""
-        for range_id, term in brain.reigns().items():
+        for range_id, term in core.leader_terms().items():
             first = self._leaders.setdefault((range_id, term), host.machine)
             if first != host.machine:
                 return f"election safety: n{first} and n{host.machine} led range {range_id} in term {term}"
         seen = self._seen.setdefault(host.machine, {})
-        for range_id, entries in brain.applied(seen).items():
+        for range_id, entries in core.applied(seen).items():
             for index, term in entries:
                 known = self._terms.setdefault((range_id, index), (term, host.machine))
                 if known[0] != term:
@@ -54,9 +54,9 @@ class RaftWatch:
         """Check that no two machines hold the same lease now. Return a violation, or an empty string."""
         holders: dict[int, int] = {}
         for host in hosts:
-            if host.brain is None or not host.ready:
+            if host.core is None or not host.ready:
                 continue
-            for range_id in host.brain.leases():
+            for range_id in host.core.leases():
                 other = holders.setdefault(range_id, host.machine)
                 if other != host.machine:
                     return f"leases: n{other} and n{host.machine} both hold that of range {range_id}"

@@ -49,6 +49,6 @@ class Schedule:
         self.taken.append(fault)
         return fault
 
-    def chance(self, fault: Fault) -> Random:
+    def rng_for(self, fault: Fault) -> Random:
         """The stream that decides everything else about a fault."""
         return derive(self._seed, self._actor, fault.number)

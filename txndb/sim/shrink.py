@@ -61,7 +61,7 @@ class Shrinker:
         progress = True
         while progress and not self._over():
             progress = False
-            for smaller in (self._fewer_faults, self._tamer):
+            for smaller in (self._fewer_faults, self._soften_options):
                 found = smaller(best)
                 if found is not None:
                     best, known = found
@@ -97,7 +97,7 @@ class Shrinker:
             size //= 2
         return best
 
-    def _tamer(self, options: WorldOptions) -> tuple[WorldOptions, Report] | None:
+    def _soften_options(self, options: WorldOptions) -> tuple[WorldOptions, Report] | None:
         """Make each option milder in turn, as long as the run still fails."""
         best: tuple[WorldOptions, Report] | None = None
         for step in _STEPS:

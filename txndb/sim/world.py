@@ -34,11 +34,11 @@ from txndb.cluster.policy import Policy
 from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
 from txndb.limits import REPLICATION_FACTOR
 from txndb.sim.broken import without
-from txndb.sim.clients import Client, ClientOptions, ConnectionLostError, GaveUpError, Manners
-from txndb.sim.machine.host import Brain, Machinery, Parts, SimHost
+from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
+from txndb.sim.machine.host import Core, Machinery, Parts, SimHost
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, stack_of
 from txndb.sim.machine.network import Network
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
@@ -63,7 +63,7 @@ QUIESCE_US: Final = 60_000_000
 PROOFS: Final = 5
 """The operations after which a client of a healed cluster has shown progress, and waits for the slowest one."""
 PROVEN_PAUSE_S: Final = 0.5
-PATIENCE_US: Final = 30_000_000
+PROGRESS_TIMEOUT_US: Final = 30_000_000
 VALIDATE_US: Final = 100_000
 COLLECT_US: Final = 10_000_000
 """Garbage is collected at fixed virtual times, since finalizers are code that runs."""
@@ -114,7 +114,7 @@ class World:
         self.network = Network(self.loop, wires, calm(options), self.trace, options.canaries, calls)
         self.hosts = self._machinery(parts).hosts()
         for host in self.hosts:
-            host.speaks = options.first_version
+            host.binary_version = options.first_version
             self._watch(host)
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
@@ -187,7 +187,7 @@ class World:
             gc.freeze()  # collections during the run need not look at what was there before
         try:
             with without(self.options.canaries), scaled(self.options.seed):
-                self._drive(self._course())
+                self._drive(self._run_phases())
         except ViolationError as error:
             violation = str(error)
             self._stop_at(error)
@@ -234,9 +234,9 @@ class World:
         taken = [fault for schedule in self._schedules for fault in schedule.taken]
         return tuple(sorted(taken, key=lambda fault: fault.at_us))
 
-    def _drive(self, course: Coroutine[Any, Any, None]) -> None:
+    def _drive(self, run_phases: Coroutine[Any, Any, None]) -> None:
         """Run all phases, checking every machine's invariants along the way."""
-        main = self.loop.create_task(course)
+        main = self.loop.create_task(run_phases)
         collect_us = COLLECT_US
         while not main.done():
             self.loop.run_until_us(self.loop.now_us + VALIDATE_US)
@@ -253,8 +253,8 @@ class World:
             if task.done():
                 task.result()
         for host in self.hosts:
-            if host.ready and host.brain is not None and host.incarnation is not None:
-                host.incarnation.context.copy().run(host.brain.validate)
+            if host.ready and host.core is not None and host.incarnation is not None:
+                host.incarnation.context.copy().run(host.core.validate)
             if wrong := self._raft_watch.look(host):
                 raise ViolationError(wrong)
         if wrong := self._raft_watch.compare_leases(self.hosts) or version_ahead(self.hosts):
@@ -268,19 +268,19 @@ class World:
         self._count_placement(host)
 
     def _count_placement(self, host: SimHost) -> None:
-        if isinstance(host.brain, NodeBrain):
-            for name, count in host.brain.node.placement.metrics().items():
+        if isinstance(host.core, NodeCore):
+            for name, count in host.core.node.placement.metrics().items():
                 if count and name.endswith("_total"):
                     self.trace.counts[name.removeprefix("txndb_").removesuffix("_total")] += int(count)
 
     def _validate_event(self, incarnation: Incarnation) -> None:
         """One callback of a process has run: only its machine's state can have changed."""
         for host in self.hosts:
-            if host.incarnation is incarnation and host.ready and host.brain is not None:
-                incarnation.context.copy().run(host.brain.validate)
+            if host.incarnation is incarnation and host.ready and host.core is not None:
+                incarnation.context.copy().run(host.core.validate)
                 return
 
-    async def _course(self) -> None:
+    async def _run_phases(self) -> None:
         options = self.options
         await self._boot()
         self._enter("safety")
@@ -301,18 +301,18 @@ class World:
         await self.operator.finish()
         self._enter("heal")
         for client in self._clients:
-            if client.manners is not None:
-                client.manners.options = ClientOptions()
+            if client.behavior is not None:
+                client.behavior.options = ClientOptions()
         await self.nemesis.heal()
         await self._require_progress()
         self._stopping = True
         await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients still wait")
         self._enter("rest")
-        await self._until(lambda: not self._unrest(), QUIESCE_US, self._unrest)
+        await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._enter("verdict")
         await self._read_all()
         problems = await self._check_schema()
-        await self._until(lambda: not self._unrest(), QUIESCE_US, self._unrest)
+        await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._compare_logs()
         # Before cluster version 4, setval() does not reach the blocks of other nodes.
         recalls = options.workload != "restarts" or options.first_version >= Since.SEQUENCE_LEASES
@@ -345,8 +345,8 @@ class World:
             host.start()
             await self._until_ready(host)
         client = self._client(-1)
-        await self._until(lambda: not self._thin(), BOOT_US, self._thin)
-        await self._until(lambda: not self._unrest(), BOOT_US, self._unrest)
+        await self._until(lambda: not self._under_replicated(), BOOT_US, self._under_replicated)
+        await self._until(lambda: not self._why_not_quiet(), BOOT_US, self._why_not_quiet)
         await self.workload.set_up(client)
         await self.operator.set_up(client)
         client.close()
@@ -365,24 +365,24 @@ class World:
         missing = [host.machine for host in self.hosts if not host.ready and not host.lost]
         return f"not ready: {missing}" if missing else ""
 
-    def _unrest(self) -> str:
+    def _why_not_quiet(self) -> str:
         """Describe why the cluster is not yet at rest, such as held locks or replicas that differ."""
-        brains: dict[int, Brain] = {}
+        cores: dict[int, Core] = {}
         for host in self.hosts:
             if host.lost:
                 continue
-            if not host.ready or host.brain is None:
+            if not host.ready or host.core is None:
                 return f"n{host.machine} is not ready"
-            pending = host.brain.pending()
+            pending = host.core.pending()
             if pending:
                 return f"n{host.machine} still holds {pending[:3]}"
-            brains[host.machine] = host.brain
-        nodes = [brain.node for brain in brains.values() if isinstance(brain, NodeBrain)]
+            cores[host.machine] = host.core
+        nodes = [core.node for core in cores.values() if isinstance(core, NodeCore)]
         if nodes and (wrong := misplaced(nodes, repairs=self.options.settings.node_dead_after < QUIESCE_US)):
             return wrong
         digests: dict[int, dict[tuple[int, bytes], list[int]]] = {}
-        for machine, brain in brains.items():
-            for range_id, state in brain.replica_digests().items():
+        for machine, core in cores.items():
+            for range_id, state in core.replica_checksums().items():
                 digests.setdefault(range_id, {}).setdefault(state, []).append(machine)
         for range_id, states in sorted(digests.items()):
             if len(states) > 1:
@@ -396,10 +396,10 @@ class World:
         """Log matching: where two logs have an entry of one index and term, it and all before it are the same."""
         seen: dict[int, list[tuple[int, dict[int, tuple[int, bytes]]]]] = {}
         for host in self.hosts:
-            if host.brain is None or not host.ready:
+            if host.core is None or not host.ready:
                 continue
             try:
-                logs = host.brain.raft_logs()
+                logs = host.core.raft_logs()
             except (TxndbError, ProcessEnded):
                 if host.suspect:
                     continue  # it detected the injected corruption
@@ -413,16 +413,16 @@ class World:
                         )
                 seen[range_id].append((host.machine, log))
 
-    def _thin(self) -> str:
+    def _under_replicated(self) -> str:
         """Ranges with fewer replicas than there should be."""
         counts: Counter[int] = Counter()
         for host in self.hosts:
-            if host.brain is not None:
+            if host.core is not None:
                 # A replica whose commit index is 0 has no data yet.
-                counts.update(range_id for range_id, index in host.brain.commits().items() if index)
+                counts.update(range_id for range_id, index in host.core.commits().items() if index)
         wanted = min(REPLICATION_FACTOR, len(self.hosts))
-        thin = sorted(range_id for range_id, count in counts.items() if count < wanted)
-        return f"ranges {thin} have too few replicas" if thin else ""
+        under_replicated = sorted(range_id for range_id, count in counts.items() if count < wanted)
+        return f"ranges {under_replicated} have too few replicas" if under_replicated else ""
 
     async def _read_all(self) -> None:
         client = self._client(10_000)
@@ -456,8 +456,8 @@ class World:
             # A check of the healed cluster waits long, because a clock that was ahead makes its node wait (rule T2).
             timeout_us=self.options.client_timeout_us
             if drawn
-            else max(PATIENCE_US, self.options.client_timeout_us),
-            manners=Manners(
+            else max(PROGRESS_TIMEOUT_US, self.options.client_timeout_us),
+            behavior=ClientBehavior(
                 self.options.client,
                 derive(self.options.seed, "manners", number),
                 derive(self.options.seed, "messages", number),

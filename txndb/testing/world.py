@@ -40,7 +40,7 @@ from txndb.sim.machine.host import Machinery, SimHost
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.machine.network import Link as NetworkLink
 from txndb.sim.machine.network import Network, NetworkOptions
-from txndb.sim.machine.process import NodeBrain, node_parts
+from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
 from txndb.testing.link import Link, SimulatedWire
@@ -85,8 +85,8 @@ class SimulatedCluster:
 
     def _replicated(self) -> bool:
         wanted = min(3, len(self._hosts))
-        brains = [host.brain for host in self._hosts if isinstance(host.brain, NodeBrain)]
-        held = [one for brain in brains for one in brain.node.store.descriptors()]
+        cores = [host.core for host in self._hosts if isinstance(host.core, NodeCore)]
+        held = [one for core in cores for one in core.node.store.descriptors()]
         return bool(held) and all(len(one.sure_nodes()) >= wanted for one in held)
 
     # --- access
@@ -210,8 +210,8 @@ class SimulatedCluster:
     def validate(self) -> None:
         """Check the invariants of every running node; raises `InternalError`."""
         for host in self._hosts:
-            if host.ready and host.brain is not None and host.incarnation is not None:
-                host.incarnation.context.copy().run(host.brain.validate)
+            if host.ready and host.core is not None and host.incarnation is not None:
+                host.incarnation.context.copy().run(host.core.validate)
 
     def close(self) -> None:
         """Stop all nodes, which breaks any open connections."""
@@ -232,12 +232,12 @@ class SimulatedCluster:
     def dial(self, node: int) -> Link:
         """Open a link to a node's pgwire server, or raise `OSError` if the node does not serve."""
         host = self._host(node)
-        brain = host.brain
-        if not host.ready or not isinstance(brain, NodeBrain):
+        core = host.core
+        if not host.ready or not isinstance(core, NodeCore):
             raise ConnectionRefusedError(f"node {node} does not serve")
         boot, server = self._servers.get(node, (0, None))
         if server is None or boot != host.boots:
-            server = PgServer(brain.node.new_session, process_ids=brain.node.sql.services.new_process_id)
+            server = PgServer(core.node.new_session, process_ids=core.node.sql.services.new_process_id)
             self._servers[node] = (host.boots, server)
         return Link(host, server, lambda: self._advance(STEP_US), RetryFilter(self.failures))
 

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from txndb.tls.files import Identity, as_pem
+from txndb.tls.files import CertificateChain, as_pem
 from txndb.tls.text import FileError
 from txndb.tls.tunnel import NODE_NAME
 
@@ -26,19 +26,19 @@ _HOST: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*", re.ASCII)
 _ROLE_BYTES_MAX: Final = 63
 
 
-def new_authority(days: int) -> Identity:
+def new_authority(days: int) -> CertificateChain:
     # The name is unique, so that an old and a new authority can be trusted side by side.
     return _issue(None, f"txndb authority {secrets.token_hex(4)}", days)
 
 
-def new_node(authority: Identity, hosts: Sequence[str], days: int) -> Identity:
+def new_node(authority: CertificateChain, hosts: Sequence[str], days: int) -> CertificateChain:
     """Issue a node certificate. `hosts` are the names and addresses by which clients reach the node."""
     names = dict.fromkeys(map(_host, (*hosts, "localhost", "127.0.0.1", "::1", NODE_NAME)))
     uses = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     return _issue(authority, NODE_NAME, days, uses, x509.SubjectAlternativeName(names))
 
 
-def new_client(authority: Identity, role: str, days: int) -> Identity:
+def new_client(authority: CertificateChain, role: str, days: int) -> CertificateChain:
     if not role.isprintable() or not 0 < len(role.encode()) <= _ROLE_BYTES_MAX or role.lower() == NODE_NAME:
         raise FileError(f"{role!r} cannot be the role of a client's certificate")
     return _issue(authority, role, days, x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]))
@@ -55,7 +55,9 @@ def _host(text: str) -> x509.GeneralName:
     )
 
 
-def _issue(authority: Identity | None, name: str, days: int, *extensions: x509.ExtensionType) -> Identity:
+def _issue(
+    authority: CertificateChain | None, name: str, days: int, *extensions: x509.ExtensionType
+) -> CertificateChain:
     key = ec.generate_private_key(ec.SECP256R1())
     signer = authority.key if authority else key
     if not isinstance(signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
@@ -89,7 +91,7 @@ def _issue(authority: Identity | None, name: str, days: int, *extensions: x509.E
     )
     for extension in (*extensions, *(_authority_key_identifier(authority.chain[0]) if authority else ())):
         builder = builder.add_extension(extension, critical=False)
-    return Identity([builder.sign(signer, hashes.SHA256())], key)
+    return CertificateChain([builder.sign(signer, hashes.SHA256())], key)
 
 
 def _authority_key_identifier(issuer: x509.Certificate) -> list[x509.ExtensionType]:
@@ -100,7 +102,7 @@ def _authority_key_identifier(issuer: x509.Certificate) -> list[x509.ExtensionTy
     ]
 
 
-def files_of(identity: Identity, stem: str) -> dict[str, bytes]:
+def files_of(identity: CertificateChain, stem: str) -> dict[str, bytes]:
     return {f"{stem}.key": identity.key_bytes(), f"{stem}.crt": as_pem(identity.chain)}
 
 

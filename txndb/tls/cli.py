@@ -13,7 +13,7 @@ import click
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from txndb.tls.authority import files_of, new_authority, new_client, new_node, save
-from txndb.tls.files import Identity, as_pem, read_certificates
+from txndb.tls.files import CertificateChain, as_pem, read_certificates
 from txndb.tls.text import FileError
 
 _DIRECTORY: Final = click.Path(path_type=Path, file_okay=False)
@@ -47,13 +47,13 @@ def _write(directory: Path, files: dict[str, bytes]) -> None:
     click.echo(f"wrote {', '.join(str(directory / name) for name in files)}")
 
 
-def _authority(home: Path) -> Identity:
+def _authority(home: Path) -> CertificateChain:
     if not (home / "ca.key").exists():
         raise FileError(f"there is no {home / 'ca.key'}", hint="Run txndb cert ca first, or give --ca.")
-    return Identity.read(home / "ca.crt", home / "ca.key")
+    return CertificateChain.read(home / "ca.crt", home / "ca.key")
 
 
-def _write_certificate(authority: Identity, files: dict[str, bytes], out: Path, renew: bool) -> None:
+def _write_certificate(authority: CertificateChain, files: dict[str, bytes], out: Path, renew: bool) -> None:
     if not renew:
         _must_be_new(out, files, "--renew replaces it.")
     trusted = out / "ca.crt"

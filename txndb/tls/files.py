@@ -57,14 +57,14 @@ def as_pem(certificates: list[x509.Certificate]) -> bytes:
 
 
 @dataclass(frozen=True)
-class Identity:
+class CertificateChain:
     """A certificate, followed by those of intermediate authorities, and its key."""
 
     chain: list[x509.Certificate]
     key: PrivateKeyTypes
 
     @classmethod
-    def read(cls, certificate: Path, key: Path, password: str = "") -> Identity:
+    def read(cls, certificate: Path, key: Path, password: str = "") -> CertificateChain:
         found = cls(read_certificates(certificate), read_key(key, password))
         if found.chain[0].public_key() != found.key.public_key():
             raise FileError(f"{key} is not the key of {certificate}")

@@ -116,7 +116,7 @@ class Txn(ReadView, Protocol):
 
     lock_wait_us: int
     """A request for locks waits this long, then fails with `LockTimeoutError` (55P03); 0: no limit."""
-    patient: bool
+    no_wound: bool
     """READ COMMITTED: wait for other such transactions instead of wounding them. Not to be set after a request."""
     asking: int
     """The number of its unanswered lock request, or 0 if there is none."""
@@ -149,7 +149,7 @@ class Txn(ReadView, Protocol):
     def delete(self, key: bytes) -> None:
         """Buffer a deletion."""
 
-    def glance(self, *, at_once: bool = False) -> Snapshot:
+    def unlocked_view(self, *, at_once: bool = False) -> Snapshot:
         """Return a view of current data that takes no locks. Its timestamp is fixed by its first read or, with
         `at_once`, immediately, and then the commit is ordered after it."""
 
@@ -160,7 +160,7 @@ class Txn(ReadView, Protocol):
         """Lock the keys on which no running transaction has a conflicting lock, and report for each whether it has
         changed since an unlocked read at `since`."""
 
-    def without_waiting(self) -> AbstractContextManager[None]:
+    def nowait_scope(self) -> AbstractContextManager[None]:
         """A context in which requests fail with 55P03 instead of waiting for a running transaction or wounding it."""
 
     async def lock(self, keys: Sequence[bytes]) -> None:
@@ -186,7 +186,7 @@ class Txn(ReadView, Protocol):
     def lock_mark(self) -> LockMark:
         """Return a mark in the sequence of its locks."""
 
-    async def loosen(self, mark: LockMark) -> None:
+    async def downgrade_locks(self, mark: LockMark) -> None:
         """After `rollback_to`, downgrade keys locked EXCLUSIVE since the mark to SHARED, as they were read (K7). At
         READ COMMITTED, release every lock taken since the mark (K2)."""
 

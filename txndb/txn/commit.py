@@ -21,7 +21,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn import recovery
 from txndb.txn.gateway import Attempt, Gateway, must_be_bounded
 from txndb.txn.recovery import gather
-from txndb.txn.routing import Sending, raise_refusal
+from txndb.txn.routing import Transmissions, raise_refusal
 from txndb.versions import Since
 
 BACKGROUND_TIMEOUT_US = 600_000_000
@@ -67,7 +67,7 @@ class Commit:
             await txn.lock(self._keys)  # all of them before anything is prepared (K2)
             at = self._candidate()
             if at > txn.not_after:  # D1; a leaseholder would wait for the time first (T2), and hold the locks
-                raise txn.dead("its catalogue lease ended before its commit timestamp")
+                raise txn.dead("its catalog lease ended before its commit timestamp")
             if not self._keys:
                 # There is no commit wait; later timestamps here exceed it all the same (D4).
                 self._gateway.clock.observe(at)
@@ -156,7 +156,7 @@ class Commit:
 
     async def _decided(self, request: api.OnePhase | api.Decide, *, one_phase: bool) -> api.Outcome | None:
         """Send the 1PC or the decision until there is an outcome (M7). A cancellation no longer cuts this short."""
-        sending = Sending()
+        sending = Transmissions()
         while True:
             try:
                 response = await self._sender.send(self._anchor, request, self._deadline_us, sending)
@@ -226,7 +226,7 @@ class Commit:
             at = self._txn.not_before
         await self._validate(at)
         if at > self._txn.not_after:  # its timestamp is final here (D1)
-            raise self._txn.dead("its catalogue lease ended before its commit timestamp")
+            raise self._txn.dead("its catalog lease ended before its commit timestamp")
         participants = recovery.flatten(self._prepared)
         decide = api.Decide(self._txn.meta, self._anchor, at, participants)
         self._txn.seal()
@@ -267,11 +267,11 @@ class Commit:
         bounds: list[Timestamp] = []
 
         async def ask(key: bytes) -> recovery.SpanPair | None:
-            request = api.Bound(self._txn.meta, key, self._anchor, candidate)
+            request = api.FixBound(self._txn.meta, key, self._anchor, candidate)
             response = await self._sender.send(key, request, self._deadline_us)
             if isinstance(response, api.Moved):
                 return None
-            if not isinstance(response, api.Bounded):
+            if not isinstance(response, api.BoundFixed):
                 raise self._unprepared(response)
             bounds.append(response.bound)
             return response.start, response.end
@@ -370,7 +370,7 @@ class Commit:
                 for start, end in spans
             ]
         if self._txn.passed:
-            await self._txn.validate_passed(at)
+            await self._txn.validate_optimistic(at)
 
     # -- afterwards ----------------------------------------------------------------------------------------
 

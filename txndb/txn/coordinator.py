@@ -46,14 +46,14 @@ from txndb.txn.commit import Commit
 from txndb.txn.gateway import Gateway, must_be_bounded
 from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 from txndb.txn.recovery import gather
-from txndb.txn.refilter import may_be_the_programs, refiltered
+from txndb.txn.refilter import is_expression_error, refiltered
 from txndb.txn.routing import Sender
 from txndb.txn.unlocking import Locks, pop_after, spans_to_release
 from txndb.versions import Since
 
 ENDING_S: Final = 0.2
 """The longest that SKIP LOCKED waits for ended transactions to release their locks."""
-TOGETHER_US: Final = 20_000
+BATCH_WAIT_US: Final = 20_000
 """How long a READ COMMITTED transaction waits for several keys to be free at once. Then it locks them in halves: other
 transactions do not queue behind it, so that moment may never come."""
 FOREVER = Timestamp((1 << 63) - 1)
@@ -78,7 +78,7 @@ class Reads:
         self, error: TxndbError, pages: AsyncIterator[list[KeyValue]], program: bytes, limit: int
     ) -> AsyncIterator[list[KeyValue]]:
         """Continue a scan whose program has failed, filtering at the gateway. Any other error is raised."""
-        if not program or not may_be_the_programs(error):
+        if not program or not is_expression_error(error):
             raise error
         return refiltered(pages, self._gateway.compile_program(program), limit)
 
@@ -279,10 +279,10 @@ class Transaction(Reads):
         self.finishing: asyncio.Task[Any] | None = None
         self.lock_wait_us = gateway.limits.lock_wait_us
         """How long a request waits for its locks; 0: no limit."""
-        self.patient = False
+        self.no_wound = False
         self.asking = 0
         self.newest_locked = Timestamp(0)
-        self.passed: list[optimistic_scan.PassedPage] = []
+        self.passed: list[optimistic_scan.OptimisticPage] = []
         self._is_replay = age is not None
         self._requests = 0
         self._shared: Locks = {}
@@ -344,7 +344,7 @@ class Transaction(Reads):
 
     def rollback_to(self, savepoint: int) -> None:
         """Undo buffered writes after the mark; locks and read spans are kept (K2). A dead attempt stays dead (K7)."""
-        self._must_live()
+        self._check_not_wounded()
         undo = self._undo if self._undo is not None else []
         while len(undo) > savepoint:
             key, value, existed = undo.pop()
@@ -357,7 +357,7 @@ class Transaction(Reads):
         """Return a mark in the sequence of its locks."""
         return LockMark(len(self._exclusive), len(self._shared), len(self.spans))
 
-    async def loosen(self, mark: LockMark) -> None:
+    async def downgrade_locks(self, mark: LockMark) -> None:
         """Downgrade keys locked EXCLUSIVE since the mark to SHARED. At READ COMMITTED, release all locks since then."""
         if self._gateway.version_in_use < Since.LOCK_DOWNGRADES:
             return
@@ -367,21 +367,23 @@ class Transaction(Reads):
         }
         keys = [one for locks in undone.values() for one in locks if isinstance(one, bytes)]
         try:
-            await self._loosen([(key, None) for key in dict.fromkeys(keys) if key not in self._exclusive], 0)
-            if self.patient and self._gateway.version_in_use >= Since.WAIT_POLICIES:
+            await self._downgrade_locks(
+                [(key, None) for key in dict.fromkeys(keys) if key not in self._exclusive], 0
+            )
+            if self.no_wound and self._gateway.version_in_use >= Since.WAIT_POLICIES:
                 for mode, kept in ((EXCLUSIVE, self._exclusive), (SHARED, self._shared)):
-                    await self._loosen(spans_to_release(undone[mode], kept), mode)
+                    await self._downgrade_locks(spans_to_release(undone[mode], kept), mode)
         except BaseException:
             self.dead("a rollback to a savepoint was cut short")  # it might free locks taken later
             raise
-        if self.patient:
+        if self.no_wound:
             del self.spans[mark.spans :]
 
-    async def _loosen(self, locks: Sequence[api.Span], mode: int) -> None:
+    async def _downgrade_locks(self, locks: Sequence[api.Span], mode: int) -> None:
         """Downgrade or release points, and release spans of `mode`."""
         unnamed = [(start, end, Token(b"")) for start, end in locks]
         for descriptor, _, here in await self.by_token(unnamed, self._sender.deadline_us()):
-            if self.patient:  # its entry may be left without a lock
+            if self.no_wound:  # its entry may be left without a lock
                 self._unanswered[here[0][0]] = None
             for first in range(0, len(here), GET_KEYS_MAX):
                 self._requests += 1
@@ -391,7 +393,7 @@ class Transaction(Reads):
                 for start, end in here[first : first + GET_KEYS_MAX]:
                     if end is not None:
                         request.spans.append((start, end, mode))
-                    elif self.patient and start not in self._shared:
+                    elif self.no_wound and start not in self._shared:
                         request.freed.append(start)
                     else:
                         request.shared.append(start)
@@ -399,7 +401,7 @@ class Transaction(Reads):
                 await asyncio.sleep(0)
 
     @contextmanager
-    def without_waiting(self) -> Iterator[None]:
+    def nowait_scope(self) -> Iterator[None]:
         """NOWAIT. Earlier cluster versions only know a very short wait, in which a younger holder is wounded."""
         before = self._wait_policy, self.lock_wait_us
         if self._gateway.version_in_use >= Since.WAIT_POLICIES:
@@ -439,14 +441,14 @@ class Transaction(Reads):
 
     def seal(self) -> None:
         """Note that the 1PC or the decision is about to be sent. From now on only the recorded outcome counts (M7)."""
-        self._must_live()
+        self._check_not_wounded()
         self.sealed = True
 
     # -- reads under locks ---------------------------------------------------------------------------------
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         """Newest values at `keys`, locked; own writes are seen."""
-        self._must_live()
+        self._check_not_wounded()
         writes = self.writes
         wanted = [key for key in keys if key not in writes] if writes else list(keys)
         values: dict[bytes, bytes | None] = {}
@@ -460,7 +462,7 @@ class Transaction(Reads):
 
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE without reading them."""
-        self._must_live()
+        self._check_not_wounded()
         held = self._exclusive
         for first in range(0, len(keys), GET_KEYS_MAX):
             if first:
@@ -469,11 +471,11 @@ class Transaction(Reads):
             if missing:
                 await self._lock_points(missing, Lock.EXCLUSIVE, None)
 
-    def glance(self, *, at_once: bool = False) -> UnlockedRead:
+    def unlocked_view(self, *, at_once: bool = False) -> UnlockedRead:
         """Return a view of current data that takes no locks."""
         made = UnlockedRead(self._gateway, self)
         if at_once:
-            self._must_live()
+            self._check_not_wounded()
             self.follow(made.fix())
         return made
 
@@ -490,7 +492,7 @@ class Transaction(Reads):
         if self._gateway.version_in_use < Since.WAIT_POLICIES:
             lock = Lock.EXCLUSIVE
         elif lock is Lock.KEY_SHARE:
-            if self.patient:
+            if self.no_wound:
                 return await self._claim_ties(keys, since)
             lock = Lock.SHARED
         asked = list(dict.fromkeys(_with_ties(keys) if lock is Lock.UPDATE else keys))
@@ -502,7 +504,7 @@ class Transaction(Reads):
         """Lock for FOR KEY SHARE. The rows stay unlocked, so a second read checks that they are unchanged."""
         claims = await self.claim([tie_of(key) for key in keys], Lock.SHARED, since)
         then = await UnlockedRead(self._gateway, self, since).get(keys)
-        now = await self.glance(at_once=True).get(keys)
+        now = await self.unlocked_view(at_once=True).get(keys)
         return [
             min(one, Claim.OWN if a == b else Claim.CHANGED)
             for one, a, b in zip(claims, then, now, strict=True)
@@ -530,7 +532,7 @@ class Transaction(Reads):
         self, descriptor: RangeDescriptor, keys: list[bytes], mode: int
     ) -> api.Values | None:
         """Send one request with SKIP_LOCKED, as far as the cluster version allows. Returns None if the range moved."""
-        self._must_live()
+        self._check_not_wounded()
         version = self._gateway.version_in_use
         asked, wait_us, policy = mode, self.lock_wait_us, api.BLOCK
         if version >= Since.WAIT_POLICIES:
@@ -540,7 +542,7 @@ class Transaction(Reads):
         else:
             wait_us = 1
         request = api.Get(
-            self.meta, self.token_for(descriptor), keys, asked, True, wait_us, self.patient, policy
+            self.meta, self.token_for(descriptor), keys, asked, True, wait_us, self.no_wound, policy
         )
         try:
             response = await self._ask_for_locks(keys[0], request, self._sender.deadline_us())
@@ -583,8 +585,8 @@ class Transaction(Reads):
             todo = []
             for descriptor, part in groups:
                 rows = [key for key, *_ in with_their_ties(part)] if lock is Lock.UPDATE else part
-                briefly = self.patient and len(rows) > 1 and self._wait_policy == api.BLOCK
-                waits = TOGETHER_US if briefly else self.lock_wait_us, self.patient, self._wait_policy
+                briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.BLOCK
+                waits = BATCH_WAIT_US if briefly else self.lock_wait_us, self.no_wound, self._wait_policy
                 request = api.Get(
                     self.meta, self.token_for(descriptor), part, mode, values is not None, *waits
                 )
@@ -614,7 +616,7 @@ class Transaction(Reads):
         """Record granted locks, so that they are not asked for again and a savepoint can release them."""
         if mode == EXCLUSIVE:
             self._exclusive.update(dict.fromkeys(locks))
-        elif self.patient:
+        elif self.no_wound:
             self._shared.update(dict.fromkeys(locks))
 
     def _found(self, version: Timestamp) -> None:
@@ -632,7 +634,7 @@ class Transaction(Reads):
     async def lock_span(self, start: bytes, end: bytes) -> None:
         """Lock a span exclusively, range by range."""
         while start < end:
-            self._must_live()
+            self._check_not_wounded()
             deadline_us = self._sender.deadline_us()
             descriptor = await self._sender.route(start, deadline_us)
             high = min(end, descriptor.end)
@@ -649,7 +651,7 @@ class Transaction(Reads):
 
     async def ingest(self, writes: Sequence[api.Write]) -> None:
         """Immediately write keys that no other transaction can see. The commit is ordered after that (T5)."""
-        self._must_live()
+        self._check_not_wounded()
         must_be_bounded(self._gateway)
         at = (
             self._gateway.clock.now()
@@ -703,14 +705,15 @@ class Transaction(Reads):
         left = limit
         mode = _mode(lock)
         while start < end:
-            self._must_live()
+            self._check_not_wounded()
             deadline_us = self._sender.deadline_us()
             descriptor = await route_end(self._sender, start, end, reverse, deadline_us)
             low, high = max(start, descriptor.start), min(end, descriptor.end)
             overlay = self.buffered(low, high)
             page_limit = left + len(overlay) if left else 0
             token = self.token_for(descriptor)
-            waits = self.lock_wait_us, self.patient, mode == EXCLUSIVE and bool(program) and self._may_pass()
+            optimistic = mode == EXCLUSIVE and bool(program) and self._may_scan_optimistically()
+            waits = self.lock_wait_us, self.no_wound, optimistic
             request = api.Scan(
                 self.meta, token, low, high, mode, page_limit, reverse, program, *waits, self._wait_policy
             )
@@ -747,8 +750,8 @@ class Transaction(Reads):
             if start < end:
                 await asyncio.sleep(0)
 
-    def _may_pass(self) -> bool:
-        if self._is_replay or self.patient or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
+    def _may_scan_optimistically(self) -> bool:
+        if self._is_replay or self.no_wound or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
             return False
         return len(self.passed) < optimistic_scan.PAGES_MAX
 
@@ -764,14 +767,14 @@ class Transaction(Reads):
             self._note([covered], SHARED)
             return
         self.passed.append(
-            optimistic_scan.PassedPage(*covered, request.program, frozenset(key for key, _ in page.rows))
+            optimistic_scan.OptimisticPage(*covered, request.program, frozenset(key for key, _ in page.rows))
         )
         if page.rows:
             self._remember(descriptor, page.token, [(key, None) for key, _ in page.rows])
         else:  # the leaseholder has opened an entry for it all the same
             self._unanswered[covered[0]] = None
 
-    async def validate_passed(self, at: Timestamp) -> None:
+    async def validate_optimistic(self, at: Timestamp) -> None:
         """Raise `RetryError` if an optimistically scanned page has another matching row at this timestamp."""
         for page in self.passed:
             if not await optimistic_scan.is_unchanged(self._sender, self.attempt, page, at):
@@ -831,7 +834,7 @@ class Transaction(Reads):
                 hint="Split it into several transactions, or read with BEGIN READ ONLY, which locks nothing.",
             )
 
-    def _must_live(self) -> None:
+    def _check_not_wounded(self) -> None:
         if self._wound:
             raise self.dead(self._wound)
 
@@ -880,7 +883,7 @@ class Transaction(Reads):
 
     async def check(self) -> None:
         """Raise `RetryError` if any token was lost, at any range that holds a part of what was locked under it (K4)."""
-        self._must_live()
+        self._check_not_wounded()
         deadline_us = self._sender.deadline_us()
         todo = list(self.spans)
         while todo:
@@ -890,7 +893,7 @@ class Transaction(Reads):
                 if not await self.validate(token, spans, Timestamp(0), deadline_us):
                     todo += [(start, end, token) for start, end in spans]
         if self.passed:
-            await self.validate_passed(self.glance().fix())
+            await self.validate_optimistic(self.unlocked_view().fix())
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
         """Have one range check, page by page, that it still holds these locks, and that nothing is written there up to
@@ -947,12 +950,12 @@ class Transaction(Reads):
 
     async def commit(self) -> Timestamp:
         """Commit; c, or 0 if nothing was written. Errors as `txndb.txn.api.Txn.commit`."""
-        self._must_live()
+        self._check_not_wounded()
         if not (self.spans or self.writes or self.passed):
             if (
                 self._gateway.clock.latest() > self.not_after
             ):  # the catalog objects that it bound may have changed since (D1)
-                raise self.dead("its catalogue lease ended before its commit timestamp")
+                raise self.dead("its catalog lease ended before its commit timestamp")
             self.over = True
             self._gateway.unregister(self)
             at = Timestamp(0)

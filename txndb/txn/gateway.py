@@ -13,7 +13,7 @@ from txndb.limits import NodeLimits
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import ProgramCompiler
-from txndb.txn.optimistic_scan import PassedPage
+from txndb.txn.optimistic_scan import OptimisticPage
 from txndb.txn.routing import Sender
 
 
@@ -29,7 +29,7 @@ class Attempt(Protocol):
     """The newest version read or overwritten (T5)."""
     not_before: Timestamp
     over: bool
-    passed: list[PassedPage]
+    passed: list[OptimisticPage]
     """The pages that it has read without a lock on the span."""
     sealed: bool
     """Whether the 1PC or the decision was sent."""
@@ -66,7 +66,7 @@ class Attempt(Protocol):
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
         """Have one range check these locks (M4). Returns False if some have moved, and raises if one was lost."""
 
-    async def validate_passed(self, at: Timestamp) -> None:
+    async def validate_optimistic(self, at: Timestamp) -> None:
         """Raise `RetryError` if an optimistically scanned page has another matching row at this timestamp."""
 
     async def by_range(

@@ -24,7 +24,7 @@ LOOK_S: Final = 2.0
 """The timeout of the check. Two prepared transactions may each wait to see what the other one writes."""
 
 
-class PassedPage(NamedTuple):
+class OptimisticPage(NamedTuple):
     """A page that was scanned optimistically: [start, end), the filter, and the keys that matched."""
 
     start: bytes
@@ -33,7 +33,7 @@ class PassedPage(NamedTuple):
     chosen: frozenset[bytes]
 
 
-async def is_unchanged(sender: Sender, attempt: bytes, page: PassedPage, at: Timestamp) -> bool:
+async def is_unchanged(sender: Sender, attempt: bytes, page: OptimisticPage, at: Timestamp) -> bool:
     """Whether the filter certainly matches no other row at this timestamp."""
     try:
         async with asyncio.timeout(LOOK_S):
@@ -42,7 +42,7 @@ async def is_unchanged(sender: Sender, attempt: bytes, page: PassedPage, at: Tim
         return False
 
 
-async def _finds_no_other(sender: Sender, attempt: bytes, page: PassedPage, at: Timestamp) -> bool:
+async def _finds_no_other(sender: Sender, attempt: bytes, page: OptimisticPage, at: Timestamp) -> bool:
     start, deadline_us = page.start, sender.deadline_us()
     while start < page.end:
         end = min(page.end, (await sender.route(start, deadline_us)).end)

@@ -16,7 +16,7 @@ from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
 from txndb.txn.api import KeyValue, Predicate
 
 
-def may_be_the_programs(error: TxndbError) -> bool:
+def is_expression_error(error: TxndbError) -> bool:
     """Whether evaluating an expression can raise this error. The error then reveals something about a row (rule K8)."""
     return error.code[:2] in ("0A", "22", "23", "42", "54")
 

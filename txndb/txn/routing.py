@@ -7,7 +7,7 @@ the meta index, which lives in range 1 under `META + end key`.
 Invariants:
 1. Cached ranges do not overlap; of two that would, the higher generation wins.
 2. A request is sent again only because it is idempotent; whether an earlier sending may have had an effect is reported
-   to the caller (`Sending.ambiguous`), because only the caller knows what that means (rules C2, M7).
+   to the caller (`Transmissions.ambiguous`), because only the caller knows what that means (rules C2, M7).
 
 Every wait has a deadline: `deadline_us`, by the monotonic clock.
 """
@@ -140,7 +140,7 @@ class KvClient(Protocol):
         """Ask the other members for the descriptors of what they hold; they arrive in the cache, if ever."""
 
 
-class Sending:
+class Transmissions:
     """Tracks the transmissions of a request that must not take effect twice."""
 
     __slots__ = ("ambiguous",)
@@ -202,7 +202,7 @@ class Sender:
         return found.descriptor
 
     async def send(
-        self, key: bytes, request: api.Request, deadline_us: int, sending: Sending | None = None
+        self, key: bytes, request: api.Request, deadline_us: int, sending: Transmissions | None = None
     ) -> api.Response:
         """Send to the leaseholder of `key`'s range until there is an answer. `Moved` is an answer: the caller regroups,
         and the cache is already corrected. Raises `UnavailableError` at the deadline, and what a leaseholder refuses.

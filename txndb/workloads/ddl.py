@@ -8,8 +8,8 @@ time, the others read and write, through whatever indexes there are, and at time
 
 The checker is `txndb.checkers.schema`. An error that only a wrong catalog explains is also a finding: an unknown table
 or column, a unique violation (values are unique), or a unique index created over duplicates. The workload also covers
-foreign keys (`txndb.workloads.kin`), concurrent index builds (`tags`), partitions (`shelves`), and functions, triggers,
-types and views (`books`).
+foreign keys (`txndb.workloads.foreign_keys`), concurrent index builds (`tags`), partitions (`shelves`), and functions,
+triggers, types and views (`books`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from txndb.checkers.schema import check_schema
 from txndb.errors import TxndbError
 from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.books import Books
+from txndb.workloads.foreign_keys import ForeignKeyTables
 from txndb.workloads.forms import Forms
-from txndb.workloads.kin import Kin
 from txndb.workloads.shelves import Shelves
 from txndb.workloads.tags import Tags
 
@@ -72,7 +72,7 @@ class Ddl:
         self._values = 0
         self._problems: list[str] = []
         self._forms = Forms(Random(rng.random()))
-        self._kin = Kin(Random(rng.random()))
+        self._kin = ForeignKeyTables(Random(rng.random()))
         self._tags = Tags(Random(rng.random()))
         self._books = Books(Random(rng.random()))
         self._shelves = Shelves(Random(rng.random()))

@@ -85,15 +85,15 @@ class Performer:
         lock_p, undo_p = (rng.choice((0.0, 0.3)), rng.choice((0.0, 0.0, 0.3))) if writes else (0.0, 0.0)
         locks = [rng.random() < lock_p for _ in micros]
         first_write = next((i for i, micro in enumerate(micros) if micro[0] != "r"), len(micros))
-        glances = first_write if writes and rng.random() < 0.3 else 0
+        undone_at = first_write if writes and rng.random() < 0.3 else 0
         undos = [micro[0] != "r" and rng.random() < undo_p for micro in micros]
 
         async def body() -> list[Micro]:
             done = []
-            if glances:
+            if undone_at:
                 await client.statement("SAVEPOINT glance")
             for place, (micro, lock, undo) in enumerate(zip(micros, locks, undos, strict=True)):
-                if glances and place == glances:
+                if undone_at and place == undone_at:
                     await client.statement("ROLLBACK TO SAVEPOINT glance")
                 if undo:
                     await self._undo(client, micro)

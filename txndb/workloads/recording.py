@@ -91,17 +91,17 @@ class RecordingClient(ABC):
             if isinstance(error, OutcomeUnknownError):
                 self._on_unknown(error)
             self._drop()
-            self._finish("info" if self._commit_sent else "fail", f, value, key, _told(error))
+            self._finish("info" if self._commit_sent else "fail", f, value, key, _error_text(error))
             return False
         except RefusedError as error:
             self.operations_ok += 1
             self._count("refused")
-            self._finish("fail", f, value, key, _told(error))
+            self._finish("fail", f, value, key, _error_text(error))
             return False
         except (TxndbError, GaveUpError) as error:
             self._count(f"error_{error.code}" if isinstance(error, TxndbError) else "gave_up")
             self._drop()
-            self._finish("fail", f, value, key, _told(error))
+            self._finish("fail", f, value, key, _error_text(error))
             return False
         self.operations_ok += 1
         self._finish("ok", f, result, key)
@@ -175,7 +175,7 @@ class RecordingClient(ABC):
             self.process += self._clients
 
 
-def _told(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     """Return the error text to record for an operation that was not ok."""
     if isinstance(error, TxndbError):
         return f"{error.code}: {error} {error.detail}".rstrip()

@@ -39,7 +39,7 @@ class Restarts:
     async def operate(self, client: SqlClient) -> None:
         await wander(client, 0.3)
         await meet(client, 0.5)
-        chance = client.rng.random()
+        roll = client.rng.random()
 
         async def restart() -> int:
             epoch = next(self._odd_epochs)
@@ -48,16 +48,16 @@ class Restarts:
             return epoch
 
         async def move() -> int:
-            if chance < 0.1:
+            if roll < 0.1:
                 return await client.transaction(restart)
             return int((await client.single(_SETVAL, writes=True)).rows[0][0]) // _EPOCH
 
         async def draw() -> int:
             insert = "INSERT INTO draws (id) VALUES (nextval('drawn')) RETURNING id"
-            sql = insert if chance < 0.7 else "SELECT nextval('drawn')"
+            sql = insert if roll < 0.7 else "SELECT nextval('drawn')"
             return int((await client.single(sql, writes=True)).rows[0][0])
 
-        if chance < 0.3 and self._moves_due >= 1:
+        if roll < 0.3 and self._moves_due >= 1:
             self._moves_due -= 1
             await client.operation("move", None, None, move)
         elif await client.operation("generate", None, None, draw):

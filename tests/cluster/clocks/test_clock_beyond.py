@@ -261,13 +261,13 @@ def test_a_shared_clock_that_is_set_back_while_somebody_joins_raises_nothing(
         machine.wipe()
     asked = 0
 
-    def answer_after_a_step(body: Environment, node: NodeId, **state) -> bytes:
+    def answer_after_a_step(env: Environment, node: NodeId, **state) -> bytes:
         nonlocal asked
         asked += 1
         if asked == 1:
             for host in world.hosts:
                 host.clock.jump(-500_000)
-        return answer(body, node, **state)
+        return answer(env, node, **state)
 
     monkeypatch.setattr("txndb.cluster.clocks.watch.answer", answer_after_a_step)
     machine.start()

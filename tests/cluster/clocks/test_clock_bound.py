@@ -24,7 +24,7 @@ from txndb.errors import UnavailableError
 from txndb.ids import NodeId
 from txndb.sim.machine.clocks import SimClock
 from txndb.sim.machine.host import SimHost
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.seeds import derive
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
@@ -102,7 +102,7 @@ def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str 
             host_id,
             error_us,
             error_us,
-            speaks=BINARY_VERSION,
+            binary_version=BINARY_VERSION,
         )
     )
 
@@ -277,7 +277,7 @@ def test_t1_a_member_that_lost_power_knows_whom_it_was_told_of_when_it_joined() 
         newcomer = world.hosts[2].duplicate()
         newcomer.wipe()
         newcomer.start()
-        while not (isinstance(newcomer.brain, NodeBrain) and newcomer.brain.node.node):
+        while not (isinstance(newcomer.core, NodeCore) and newcomer.core.node.node):
             world.loop.run_until_us(world.loop.now_us + 100)
         newcomer.power_off()
         assert {member.node for member in load_members(newcomer.store.open(1_000_000))} >= {1, 2, 3}

@@ -9,7 +9,7 @@ from tests.cluster.leaseworld import LeaseWorld
 from txndb.encoding.keys import KEY_MAX, META, META_END
 from txndb.errors import OutcomeUnknownError, SqlError
 from txndb.ids import RangeId
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.txn.routing import encode_descriptor, meta_key
 
 
@@ -65,11 +65,11 @@ def test_the_index_of_ranges_is_never_split(monkeypatch: pytest.MonkeyPatch) -> 
     assert process is not None
     for cut in (META, meta_key(KEY_MAX)):
         with pytest.raises(SqlError, match="the index of ranges must stay in one range"):
-            world.finish(process.spawn(node.growth.split(cut)))
+            world.finish(process.spawn(node.split_queue.split(cut)))
     _split_at(monkeypatch, 1)
     (first,) = [slot.replica for slot in node.store.slots.values() if slot.replica.range_id == 1]
     assert first.state is not None
-    world.finish(process.spawn(node.growth.weigh(first.state)))
+    world.finish(process.spawn(node.split_queue.check_size(first.state)))
     world.wait(1.0)
     assert META_END <= first.state.descriptor.end < KEY_MAX
 
@@ -100,7 +100,7 @@ def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A voter that cannot get its snapshot stops its range for ever: a group of two commits nothing without it."""
-    world = LeaseWorld(started=1, speaks=2)
+    world = LeaseWorld(started=1, binary_version=2)
     _fill(world, 400)  # in one range
     world.restart(1)  # which forgets how much was written
     _split_at(monkeypatch, 40_000)
@@ -121,7 +121,7 @@ def test_a_range_that_no_snapshot_can_carry_goes_on_alone_until_it_is_lighter(
 ) -> None:
     _split_at(monkeypatch, 40_000)
     monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
-    world = LeaseWorld(started=1, speaks=2)
+    world = LeaseWorld(started=1, binary_version=2)
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, '')")
     for number in range(12):  # the versions of one row stay together
@@ -176,17 +176,17 @@ def test_a_row_of_the_index_whose_outcome_nobody_told_is_written_again(
     ]
 
 
-@pytest.mark.parametrize("speaks", [2, 3])
-def test_nobody_gets_a_replica_who_is_still_joining(speaks: int) -> None:
+@pytest.mark.parametrize("binary_version", [2, 3])
+def test_nobody_gets_a_replica_who_is_still_joining(binary_version: int) -> None:
     """It has no address to answer to before it is admitted, and its admission is a row of the very range that waited
     for its answer: a young cluster stopped for good."""
-    world = LeaseWorld(started=1, speaks=speaks)
+    world = LeaseWorld(started=1, binary_version=binary_version)
     world.wait(1.0)
     host, process = world.hosts[1], world.hosts[0].incarnation
     assert process is not None
     host.start()
     for _ in range(100_000):
-        process.call_soon(world.node(1).growth.turn)  # at every moment of the admission
+        process.call_soon(world.node(1).split_queue.turn)  # at every moment of the admission
         world.loop.run_until_us(world.loop.now_us + 50)
         if host.ready:
             break
@@ -197,20 +197,20 @@ def test_nobody_gets_a_replica_who_is_still_joining(speaks: int) -> None:
 
 def test_who_joins_while_its_member_restarts_is_counted_on_only_when_it_has_joined() -> None:
     """It hears of that one's new incarnation before it is admitted, and would speak to it."""
-    world = LeaseWorld(started=1, speaks=2)
+    world = LeaseWorld(started=1, binary_version=2)
     world.wait(1.0)
     host = world.hosts[1]
     host.start()
-    while not (isinstance(host.brain, NodeBrain) and host.brain.node.node):
+    while not (isinstance(host.core, NodeCore) and host.core.node.node):
         world.loop.run_until_us(world.loop.now_us + 50)
-    assert host.brain.node.identity.joining
+    assert host.core.node.identity.joining
     host.kill()
     world.restart(1)
     host.start()
     process = world.hosts[0].incarnation
     assert process is not None
     while not host.ready and len(world.node(1).store.slots[RangeId(1)].replica.raft.config.voters) == 1:
-        process.call_soon(world.node(1).growth.turn)
+        process.call_soon(world.node(1).split_queue.turn)
         world.loop.run_until_us(world.loop.now_us + 50)
     world.restart(2)
     world.wait(2.0)

@@ -7,9 +7,9 @@ def test_a_newcomer_that_has_its_id_is_admitted_by_another_member():
     world = LeaseWorld(machines=4)
     newcomer = world.hosts[3]
     newcomer.start()
-    while newcomer.brain is None or not newcomer.brain.node.node:
+    while newcomer.core is None or not newcomer.core.node.node:
         world.loop.run_until_us(world.loop.now_us + 50)
-    assert newcomer.brain.node.identity.joining
+    assert newcomer.core.node.identity.joining
     world.hosts[0].kill()
     world.wait(20)
     assert newcomer.ready

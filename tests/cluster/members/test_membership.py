@@ -14,7 +14,7 @@ from txndb.cluster.wire.messages import JoinRequest
 from txndb.errors import OutcomeUnknownError, StoreError, UnavailableError
 from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.versions import BINARY_VERSION
 
 
@@ -35,7 +35,7 @@ def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -
         known.locality,
         known.host_id,
         0,
-        speaks=BINARY_VERSION,
+        binary_version=BINARY_VERSION,
     )
     joining = world.start(first.on_call("join", encode_join(request)))
     world.wait(1)
@@ -61,7 +61,7 @@ def test_an_address_that_is_none_is_refused_before_anything_is_taken(address: st
                 "",
                 "elsewhere",
                 0,
-                speaks=BINARY_VERSION,
+                binary_version=BINARY_VERSION,
             )
         )
 
@@ -80,10 +80,10 @@ def _newcomer(world: LeaseWorld) -> SimHost:
 
 
 def _all_members_run(world: LeaseWorld, newcomer: SimHost) -> bool:
-    brain = newcomer.brain
-    assert isinstance(brain, NodeBrain)
+    core = newcomer.core
+    assert isinstance(core, NodeCore)
     known = world.node(1).membership.members
-    return newcomer.ready and sorted(known) == [1, 2, 3, brain.node.node]
+    return newcomer.ready and sorted(known) == [1, 2, 3, core.node.node]
 
 
 @pytest.mark.parametrize("lost", [1, 2])

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.policy import Policy, Settings
+from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.errors import TxndbError
 from txndb.sim.watchers.placement import misplaced
 
@@ -17,7 +17,7 @@ class PlaceWorld(LeaseWorld):
     """Table t has `ROWS` rows in so many ranges. Nodes are dead after three seconds."""
 
     def __init__(self, nodes=3, ranges=1, *, spare=0, localities=(), raft=RaftOptions(), seed=1, **settings):
-        policy = Policy(settings=Settings(**{"node_dead_after": 3_000_000, **settings}))
+        policy = Policy(settings=ClusterSettings(**{"node_dead_after": 3_000_000, **settings}))
         super().__init__(
             started=nodes, machines=nodes + spare, policy=policy, localities=localities, raft=raft, seed=seed
         )
@@ -66,7 +66,7 @@ class PlaceWorld(LeaseWorld):
 
         def is_calm():
             nodes = self.running()
-            states = {state for node in nodes for state in node.replica_digests().items()}
+            states = {state for node in nodes for state in node.replica_checksums().items()}
             agree = len(states) == len(dict(states))
             return agree and not misplaced(nodes, repairs=False) and not any(node.pending() for node in nodes)
 

@@ -14,18 +14,18 @@ from txndb.storage import mvcc
 
 def before_the_merge(monkeypatch, do):
     """Once, when the right is frozen everywhere."""
-    insist, due = MergeQueue._insist, [do]
+    repeat_until_idle, due = MergeQueue._repeat_until_idle, [do]
 
     async def insisting(self, key, request):
         if isinstance(request, api.Merge) and due:
             due.pop()()
-        return await insist(self, key, request)
+        return await repeat_until_idle(self, key, request)
 
-    monkeypatch.setattr(MergeQueue, "_insist", insisting)
+    monkeypatch.setattr(MergeQueue, "_repeat_until_idle", insisting)
     return lambda: not due
 
 
-def test_only_borders_that_nobody_wants_go_wherever_the_replicas_are():
+def test_only_boundaries_that_nobody_wants_go_wherever_the_replicas_are():
     world = PlaceWorld(5, 4, range_merge_after=1_000_000)
     world.wait(6)
     assert len(world.ranges()) == 4 and world.holders()[1:] != world.holders()[:-1]
@@ -106,13 +106,13 @@ def test_R1_a_late_copy_of_a_split_does_not_bring_back_a_merged_range():
 
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("range_id", [1, 2], ids=["left", "right"])
-def test_G5_nothing_is_left_of_a_half_that_was_hollow_at_the_merge(monkeypatch, range_id, restart):
+def test_G5_nothing_is_left_of_a_half_that_was_uninitialized_at_the_merge(monkeypatch, range_id, restart):
     world = PlaceWorld(3, 2, range_merge_after=1)
     before_the_merge(monkeypatch, lambda: world.isolate(3))
     world.sql("ALTER TABLE t UNSPLIT ALL")
     world.until(lambda: len(world.ranges()) == 1)
     store = world.node(3).store
-    world.hosts[2].incarnation.call_soon(lambda: store.hollow(store.slots[range_id]))
+    world.hosts[2].incarnation.call_soon(lambda: store.uninitialize(store.slots[range_id]))
     world.finish(world.hosts[2].incarnation.spawn(store.sync()))
     world.rejoin(3)
     if restart:

@@ -108,7 +108,7 @@ def test_refusals_change_nothing():
 
 
 def test_before_the_upgrade_is_over_nodes_are_only_listed():
-    world = LeaseWorld(speaks=2)
+    world = LeaseWorld(binary_version=2)
     assert world.at(1, "SELECT count(*) FROM txndb_internal.nodes WHERE liveness = 'live'") == [(3,)]
     with pytest.raises(TxndbError, match="needs cluster version 3"):
         world.at(1, "ALTER NODE 2 DRAIN")

@@ -7,8 +7,8 @@ import pytest
 from tests.cluster.leaseworld import LeaseWorld
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.policy import Policy, Settings
-from txndb.cluster.wire.questions import MemberCalls
+from txndb.cluster.policy import ClusterSettings, Policy
+from txndb.cluster.wire.member_calls import MemberCalls
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.options import SHORT_LOGS
 
@@ -79,7 +79,7 @@ def test_pieces_of_a_move_that_is_called_off_are_deleted():
     world.until(lambda: not stored(world, 4) and not world.node(4).store.slots, 3)
 
 
-def test_a_hollow_voter_restarts_and_helps_to_elect():
+def test_an_uninitialized_voter_restarts_and_helps_to_elect():
     world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS), snapshot_rate=RATE)
     world.isolate(3)
     world.sql(*["UPDATE t SET v = v"] * 2)
@@ -108,7 +108,9 @@ def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
         asked.append(subject)
 
     monkeypatch.setattr(MemberCalls, "ask", ask)
-    world = LeaseWorld(started=2, speaks=2, policy=Policy(settings=Settings(snapshot_rate=RATE)))
+    world = LeaseWorld(
+        started=2, binary_version=2, policy=Policy(settings=ClusterSettings(snapshot_rate=RATE))
+    )
     world.at(
         1, "CREATE TABLE t (v text)", "INSERT INTO t SELECT repeat('x', 300) FROM generate_series(1, 40)"
     )

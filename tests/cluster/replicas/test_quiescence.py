@@ -26,7 +26,7 @@ def leader_of_range_1(world: LeaseWorld) -> int:
 def idle_world() -> LeaseWorld:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
-    for _ in range(600):  # the catalogue lease is let go of first
+    for _ in range(600):  # the catalog lease is let go of first
         if all(all(asleep(world, n)) for n in (1, 2, 3)):
             return world
         world.wait(0.1)

@@ -48,7 +48,7 @@ def test_a_start_that_waits_longer_than_versions_are_kept_serves_in_the_end(worl
     assert world.at(away, "SELECT v FROM t") == [(1,)]
 
 
-def test_a_look_at_the_catalogue_that_waits_so_long_is_made_anew(world: LeaseWorld) -> None:
+def test_a_look_at_the_catalog_that_waits_so_long_is_made_anew(world: LeaseWorld) -> None:
     """The last step of a start: does the cluster have its first rows?"""
     away = follower(world)
     world.isolate(away)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.storeworld import FIRST, ME, StoreWorld, alone, descriptor
 from tests.ranges.lockscript import make_txn
-from txndb.cluster.housekeeping.garbage import Collector
+from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.options import NodeOptions
 from txndb.encoding.keys import CLUSTER, META
@@ -94,7 +94,7 @@ def test_P1_a_full_disk_refuses_new_writes_and_nothing_else() -> None:
 
 @pytest.mark.parametrize("prefix", [META, CLUSTER])
 def test_P1_a_full_disk_takes_the_clusters_own_rows(prefix: bytes) -> None:
-    """Without catalogue leases nobody could even read."""
+    """Without catalog leases nobody could even read."""
     world = StoreWorld(alone())
     leader(world)
     fill_disk(world)
@@ -139,8 +139,8 @@ def test_nobody_is_added_to_a_configuration_that_is_not_applied() -> None:
     refuses: the leader's process ended."""
     world = StoreWorld(alone())
     replica = leader(world)
-    growth = SplitQueue(cast(Any, Member(world)))
-    growth.turn()  # weighs it
+    split_queue = SplitQueue(cast(Any, Member(world)))
+    split_queue.turn()  # weighs it
     world.turn()
     assert isinstance(world.store.handle(replica.range_id, api.AddReplica(b"b", NodeId(3)), None), api.Ok)
     world.settle()
@@ -152,7 +152,7 @@ def test_nobody_is_added_to_a_configuration_that_is_not_applied() -> None:
     world.step(1, AppendResponse(ME, first, replica.raft.term, last, world.loop.now_us))
     assert replica.raft.commit == last and held_by(replica) == [ME]
 
-    growth.turn()
+    split_queue.turn()
     assert replica.raft.config.voters == (ME, first)
     world.settle()
     assert held_by(replica) == [ME, first]
@@ -164,13 +164,13 @@ def test_a_leader_of_the_past_adds_no_replica_and_fails_at_nothing() -> None:
     """It has heard of a higher term, and the flush that makes it a follower is under way."""
     world = StoreWorld(alone())
     replica = leader(world)
-    growth = SplitQueue(cast(Any, Member(world)))
-    growth.turn()  # weighs it
+    split_queue = SplitQueue(cast(Any, Member(world)))
+    split_queue.turn()  # weighs it
     world.turn()
     world.step(1, Heartbeat(ME, FIRST, replica.raft.term + 1, 0, 0, 0))
     world.turn()
     assert replica.leaseholder is not None and replica.leaseholder.serving
-    growth.turn()
+    split_queue.turn()
     world.settle()
     assert replica.leaseholder is None and replica.raft.config.voters == (ME,)
 
@@ -212,7 +212,9 @@ def test_a_range_that_was_collected_and_not_written_since_is_left_alone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """So it can sleep, and a node with much data is not busy with looking through it."""
-    monkeypatch.setattr(Collector, "_outcomes", lambda *_: None)  # the names of these attempts are no times
+    monkeypatch.setattr(
+        GarbageCollector, "_outcomes", lambda *_: None
+    )  # the names of these attempts are no times
     world = StoreWorld(alone())
     replica = leader(world)
     one_phase(world, "T", b"k", b"1")
@@ -233,7 +235,7 @@ def test_ranges_are_collected_one_after_the_other(monkeypatch: pytest.MonkeyPatc
         leader(world, range_id)
     proposed: list[int] = []
     monkeypatch.setattr(Replica, "propose", lambda self, command: proposed.append(self.range_id))
-    collector = Collector(cast(Any, Member(world)))
+    collector = GarbageCollector(cast(Any, Member(world)))
     world.spawn(collector.collect(), "round")
     world.turn()
     assert proposed == [1]
@@ -242,11 +244,11 @@ def test_ranges_are_collected_one_after_the_other(monkeypatch: pytest.MonkeyPatc
 
 
 def collect(
-    world: StoreWorld, monkeypatch: pytest.MonkeyPatch, collector: Collector | None = None
-) -> Collector:
+    world: StoreWorld, monkeypatch: pytest.MonkeyPatch, collector: GarbageCollector | None = None
+) -> GarbageCollector:
     """A round of small pieces, of all that is there."""
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.ROWS_MAX", 3)
-    collector = collector or Collector(cast(Any, Member(world)))
+    collector = collector or GarbageCollector(cast(Any, Member(world)))
     world.collected = collector.on_collected
     world.wait_us(1_000_000)
     work = world.spawn(collector.collect(), "round")
@@ -266,7 +268,7 @@ class Member:
         self.node = NodeId(2)
         self.live_peers = {NodeId(1): None}
         self.introduced = {NodeId(1): None}
-        self.body = world
+        self.env = world
         self.clock = world.store.clock
         self.spawn = world.spawn
         self.options = NodeOptions(outcome_ttl_us=0)

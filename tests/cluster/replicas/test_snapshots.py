@@ -77,8 +77,10 @@ def test_a_snapshot_whose_peer_goes_before_its_first_step_is_sent_again() -> Non
 
 def lead_four_to_an_empty_node() -> tuple[StoreWorld, Node, Wire]:
     """Node 3 comes back and lacks everything of four ranges; nothing that it is sent arrives yet."""
-    borders = b"abcde"
-    world = StoreWorld(*[descriptor(i + 1, borders[i : i + 1], borders[i + 1 : i + 2]) for i in range(4)])
+    boundaries = b"abcde"
+    world = StoreWorld(
+        *[descriptor(i + 1, boundaries[i : i + 1], boundaries[i + 1 : i + 2]) for i in range(4)]
+    )
     node, wire = sender(world)
     wire.clear.clear()
     world.snapshot_wanted = node.start_snapshot

@@ -1,4 +1,4 @@
-"""The catalogue: bootstrap, storage, snapshots, counters."""
+"""The catalog: bootstrap, storage, snapshots, counters."""
 
 from __future__ import annotations
 

@@ -192,7 +192,7 @@ def test_the_bound_is_the_stated_one() -> None:
     assert len(expression(" AND ".join(["a"] * 3000)).args) == 3000  # type: ignore[attr-defined]
 
 
-def test_psql_catalogue_queries_parse() -> None:
+def test_psql_catalog_queries_parse() -> None:
     queries = catalog_queries()
     assert len(queries) == 166
     for sql in queries:

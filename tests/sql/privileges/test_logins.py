@@ -33,12 +33,12 @@ def test_saslprep(given, normal):
     assert saslprep(given) == normal
 
 
-def test_roles_of_released_stores_keep_all_rights():
+def test_roles_of_released_stores_keep_all_privileges():
     role = decode_descriptor(msgspec.msgpack.encode({"type": "role", "id": 102, "name": "postgres"}))
     assert (role.superuser, role.login, role.verifier) == (True, True, "")
 
 
-def test_older_members_meet_no_roles_rights_or_policies():
+def test_older_members_meet_no_roles_privileges_or_policies():
     async def work():
         db = Database()
         db.kv.version_in_use = 2

@@ -249,7 +249,7 @@ def test_rows_to_keep_for_a_portal_are_bounded(monkeypatch: pytest.MonkeyPatch) 
 def test_d1_d2_a_block_with_a_suspended_portal_commits_under_its_lease(
     change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the lease its commit is bound by no catalogue, and DDL asks nobody to give up the old one."""
+    """Without the lease its commit is bound by no catalog, and DDL asks nobody to give up the old one."""
 
     async def run() -> tuple[bool, list[bool]]:
         session = await _session()

@@ -448,7 +448,7 @@ def test_error_positions_in_the_statement_as_sent() -> None:
     assert run_async(run()) == [8, 33, 27, 18]
 
 
-def test_as_of_system_time_sees_the_past_and_its_catalogue() -> None:
+def test_as_of_system_time_sees_the_past_and_its_catalog() -> None:
     async def run() -> list[Any]:
         db, session = await _with_table()
         then = db.kv.now_us
@@ -477,7 +477,7 @@ def test_copy_does_not_overlook_as_of_system_time() -> None:
     assert run_async(run()) == "0A000"
 
 
-def test_ddl_of_others_fails_an_old_catalogue_user() -> None:
+def test_ddl_of_others_fails_an_old_catalog_user() -> None:
     async def run() -> str:
         db, session = await _with_table()
         other = await db.session()

@@ -268,8 +268,8 @@ def test_where_the_access_mode_is_shown() -> None:
     assert run_async(run()) == ["on", "off", "on", "off"]
 
 
-def test_s2_as_of_binds_against_the_catalogue_of_then(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With that of now every statement would be 40001 once the catalogue had changed since."""
+def test_s2_as_of_binds_against_the_catalog_of_then(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With that of now every statement would be 40001 once the catalog had changed since."""
 
     async def run() -> list[Any]:
         session = await _session()

@@ -1,4 +1,4 @@
-"""Functions over the catalogue, the reg* types, and rows that have no counterpart in a recorded query."""
+"""Functions over the catalog, the reg* types, and rows that have no counterpart in a recorded query."""
 
 from __future__ import annotations
 
@@ -218,7 +218,7 @@ def test_every_system_relation_can_be_read() -> None:
     asyncio.run(story())
 
 
-def test_oids_are_unique_within_a_catalogue() -> None:
+def test_oids_are_unique_within_a_catalog() -> None:
     async def story() -> list[tuple[str, int, int]]:
         session = await make_session(*SAMPLE, "alter table dept add column x int check (x > 0)")
         found = []
@@ -232,7 +232,7 @@ def test_oids_are_unique_within_a_catalogue() -> None:
     assert [(n, rows) for n, rows, _ in found] == [(n, distinct) for n, _, distinct in found]
 
 
-def test_what_catalogues_name_exists() -> None:
+def test_what_catalogs_name_exists() -> None:
     """References of pg_attribute, pg_index, pg_constraint, pg_type and pg_proc lead somewhere."""
     broken = (
         "select count(*) from pg_attribute a left join pg_class c on c.oid = attrelid where c.oid is null",

@@ -1,4 +1,4 @@
-"""What real psql shows of the catalogue: golden scripts, run through the wire server over one node's sessions."""
+"""What real psql shows of the catalog: golden scripts, run through the wire server over one node's sessions."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_psql(path: Path) -> None:
 
 
 def test_psycopg_reads_types_and_describes_parameters() -> None:
-    """What psycopg asks when a program registers adapters, and the extended protocol over catalogue queries."""
+    """What psycopg asks when a program registers adapters, and the extended protocol over catalog queries."""
 
     async def story() -> list[Any]:
         server, port = await _serve()

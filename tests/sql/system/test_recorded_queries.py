@@ -56,7 +56,7 @@ def test_every_recorded_query_runs() -> None:
     assert asyncio.run(story()) == NOT_HERE
 
 
-def test_what_pgbench_asks_of_the_catalogue() -> None:
+def test_what_pgbench_asks_of_the_catalog() -> None:
     queries = [q for q in captured_statements() if "pg_catalog." in q and q.startswith("select o.n")]
     assert queries
 

@@ -41,7 +41,7 @@ NOW_US = 757_382_400_000_000
 """2024-01-01 00:00 UTC."""
 
 CALL_S_MAX: Final = 1.0
-"""Of this thread's own time for a whole expression: a node's brain is one thread, which a long one would stop. The
+"""Of this thread's own time for a whole expression: a node's core is one thread, which a long one would stop. The
 slowest honest one takes a tenth of it."""
 
 _LITERAL = re.compile(r"NULL|'((?:[^']|'')*)'")

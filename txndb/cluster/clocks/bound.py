@@ -77,7 +77,7 @@ _decode = msgspec.msgpack.Decoder(BoundCall).decode
 class BoundNode(Protocol):
     """The part of a node that `ClockBound` uses."""
 
-    body: Environment
+    env: Environment
     node: NodeId
     clock: Clock
     options: NodeOptions
@@ -110,7 +110,7 @@ class ClockBound:
     def is_outgrown(self) -> bool:
         """Return whether this member's error is about to exceed E and a raise can help. Called once a second."""
         known, before_us = self._node.identity, self._error_us
-        self._error_us = error_us = self._node.body.time.error_us()
+        self._error_us = error_us = self._node.env.time.error_us()
         # A fixed error does not grow.
         soon_us = error_us + GROWTH_US if error_us > before_us else error_us
         idle = self._node.clock.placed and not self._raising
@@ -120,16 +120,16 @@ class ClockBound:
         """Raise E before this member would have to stop serving."""
         self._raising = True
         try:
-            await self._make_room(self._node.body.time.error_us() + GROWTH_US, True, self._reached(None))
+            await self._make_room(self._node.env.time.error_us() + GROWTH_US, True, self._reached(None))
             self._problem = ""
         except (UnavailableError, StoreError) as error:  # retried while it is needed
             if self._problem != error.message:
                 self._problem = error.message
-                self._node.body.event(f"this node's clock error outgrows the bound: {error.message}")
+                self._node.env.event(f"this node's clock error outgrows the bound: {error.message}")
         finally:
             self._raising = False
 
-    def must_be_placed(self) -> None:
+    def check_host_known(self) -> None:
         """Raise `UnavailableError` while this node is starting and does not know yet whose clock it shares."""
         if not self._node.clock.placed:
             raise UnavailableError(f"node {self._node.node} does not know yet whose clock it reads")
@@ -153,13 +153,13 @@ class ClockBound:
         """Return whether a joining node only appears to be on this host, as a clone of this machine does: neither E nor
         its own reported error covers the difference between the clocks."""
         span_us = 2 * max(self._node.identity.error_bound_us, newcomer.error_us)
-        found = await compare(self._node.body, newcomer.address, span_us)
+        found = await compare(self._node.env, newcomer.address, span_us)
         return found is not None and not found[1]
 
     async def spread(self, settled_us: int) -> None:
         """Raise E to what members on several hosts need, as `admit` does. `settled_us` is a settled E that another
         member knows."""
-        error_us = self._node.body.time.error_us(off_host=True)
+        error_us = self._node.env.time.error_us(off_host=True)
         if 0 < settled_us >= error_us:
             await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
             return
@@ -186,7 +186,7 @@ class ClockBound:
 
     async def _raise(self, bound_us: int, off_host: bool, members: list[Member]) -> None:
         """Widen both sides of E on every member, one after the other, and then announce that E is settled."""
-        self._node.body.event(f"raising the clock error bound to {bound_us} us")
+        self._node.env.event(f"raising the clock error bound to {bound_us} us")
         nodes = [member.node for member in members]
         for step in (WIDEN_EARLIEST, WIDEN_LATEST):
             for member in members:
@@ -203,7 +203,7 @@ class ClockBound:
             return await self._take(call)
         request = _encode(msgspec.structs.replace(call, to=member.node))
         try:
-            answer = await self._node.body.transport.call(
+            answer = await self._node.env.transport.call(
                 member.address, "clock-bound", request, CALL_TIMEOUT_US
             )
         except UnavailableError as error:
@@ -222,7 +222,7 @@ class ClockBound:
 
     async def _take(self, call: BoundCall) -> int:
         node, bound_us = self._node, call.bound_us
-        error_us = node.body.time.error_us(call.off_host)
+        error_us = node.env.time.error_us(call.off_host)
         if node.identity.left_host and error_us > max(node.identity.latest_bound_us, OUTGROWN_MAX_US):
             error_us = 0  # invariant 3
         if call.step == ASK:
@@ -282,7 +282,7 @@ class ClockBound:
             await node.remember(wider)
             clock.latest_bound_us = max(clock.latest_bound_us, latest_us)
             if off_host:
-                node.body.time.leave_host()
+                node.env.time.leave_host()
 
         # The caller may be cancelled meanwhile, but clock and identity must change together.
         await asyncio.shield(node.spawn(remember(), "clock bound"))

@@ -54,7 +54,7 @@ _decode = msgspec.msgpack.Decoder(ClockReading).decode
 
 
 def answer(
-    body: Environment,
+    env: Environment,
     node: NodeId,
     *,
     serves: bool,
@@ -63,21 +63,21 @@ def answer(
     cluster_id: bytes = b"",
 ) -> bytes:
     """Encode the current reading of this node's clock."""
-    return _encode(ClockReading(body.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
+    return _encode(ClockReading(env.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
 
 
-async def compare(body: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
+async def compare(env: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
     """Return the reading of the node at `address` and whether its clock can be within `span_us` of this one, or None if
     it does not answer. A mismatch is checked twice, because a clock may be set back during a call."""
-    first = await _ask(body, address, span_us)
-    return first if first is None or first[1] else await _ask(body, address, span_us) or first
+    first = await _ask(env, address, span_us)
+    return first if first is None or first[1] else await _ask(env, address, span_us) or first
 
 
-async def _ask(body: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
-    time = body.time
+async def _ask(env: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
+    time = env.time
     asked_us = time.wall_us()
     try:
-        theirs = _decode(await body.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
+        theirs = _decode(await env.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
     except (TxndbError, msgspec.MsgspecError):
         return None
     return theirs, theirs.wall_us - time.wall_us() <= span_us and theirs.wall_us - asked_us >= -span_us
@@ -86,8 +86,8 @@ async def _ask(body: Environment, address: str, span_us: int) -> tuple[ClockRead
 class ClockWatch:
     """Compares this node's clock with those of the other members."""
 
-    def __init__(self, body: Environment, clock: Clock) -> None:
-        self._body = body
+    def __init__(self, env: Environment, clock: Clock) -> None:
+        self._env = env
         self._clock = clock
         self.serving: dict[NodeId, None] = {}
         """The other members that may hold leases, according to their last answers."""
@@ -98,15 +98,15 @@ class ClockWatch:
         self.heard_us: dict[NodeId, int] = {}
         """When each member last answered (monotonic)."""
 
-    async def look(self, others: list[Member], host_id: str | None) -> None:
+    async def check(self, others: list[Member], host_id: str | None) -> None:
         """Ask the other members, and fence or unfence this node's clock. Takes at most twice `CALL_TIMEOUT_US`.
         `host_id` is the host whose clock all members share, or None if E covers several clocks."""
         hosts = {member.node: member.host_id for member in others}
         addresses = sorted({member.address for member in others if member.address})
         span_us = 2 * self._clock.error_bound_us
-        answers = await asyncio.gather(*[compare(self._body, address, span_us) for address in addresses])
+        answers = await asyncio.gather(*[compare(self._env, address, span_us) for address in addresses])
         found = [told for told in answers if told is not None and told[0].node in hosts]
-        self.heard_us.update({theirs.node: self._body.time.monotonic_us() for theirs, _ in found})
+        self.heard_us.update({theirs.node: self._env.time.monotonic_us() for theirs, _ in found})
         self.refused = {(theirs.cluster_id, one) for theirs, _ in found for one in theirs.refused}
         self.full = {theirs.node: None for theirs, _ in found if not theirs.has_room}
         self.serving = {theirs.node: None for theirs, _ in found if theirs.serves and theirs.has_room}
@@ -121,9 +121,9 @@ class ClockWatch:
         if outvoted != self._clock.outvoted:
             self._clock.outvoted = outvoted
             verdict = "stops serving" if outvoted else "serves again"
-            self._body.event(f"clock: {disagree} members disagree, {agree - 1} agree: this node {verdict}")
+            self._env.event(f"clock: {disagree} members disagree, {agree - 1} agree: this node {verdict}")
             if outvoted and host_id is not None:
-                self._body.event(
+                self._env.event(
                     "the members do not share one clock, though they seem to be on one host: "
                     "start this node again with --join, and the bound on clock error is raised"
                 )

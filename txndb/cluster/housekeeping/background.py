@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from txndb.cluster.clocks.watch import ClockWatch
-from txndb.cluster.housekeeping.garbage import Collector
+from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
@@ -29,15 +29,15 @@ from txndb.raft.types import ProposalDropped
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import DecisionRecord, Prepared
+from txndb.ranges.state import DecisionRecord, PreparedAttempt
 from txndb.txn import recovery
 from txndb.versions import Since
 
 TICK_S = 0.05
 LIVENESS_S = 1.0
-GROWTH_S = 0.5
+SPLIT_QUEUE_EVERY_S = 0.5
 DISK_S = 1.0
-DECISION_PATIENCE_US = 5_000_000
+DECISION_TIMEOUT_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
 
 
@@ -52,11 +52,11 @@ class BackgroundTasks:
         self._decisions_seen: dict[bytes, int] = {}
         self._handles: dict[str, asyncio.TimerHandle] = {}
         self._stopped = False
-        self._clock_watch = ClockWatch(node.body, node.clock)
+        self._clock_watch = ClockWatch(node.env, node.clock)
         self.heard_us = self._clock_watch.heard_us
         self._comparing = False
-        self.growth = SplitQueue(node)
-        self.garbage = Collector(node)
+        self.split_queue = SplitQueue(node)
+        self.garbage = GarbageCollector(node)
         self._asked_us = 0
         """When gateways were last asked which of their attempts are alive."""
 
@@ -64,10 +64,10 @@ class BackgroundTasks:
         """Start the periodic tasks."""
         self._every("tick", TICK_S, self._tick)
         self._every("liveness", LIVENESS_S, self._liveness)
-        self._every("growth", GROWTH_S, self.growth.turn)
+        self._every("split queue", SPLIT_QUEUE_EVERY_S, self.split_queue.turn)
         self._every("compaction", self._node.options.raft.compact_every_us / 1e6, self._compact)
         self._every("gc", self._node.options.gc_every_us / 1e6, self._collect)
-        self._every("disk", DISK_S, self._look_at_disk)
+        self._every("disk", DISK_S, self._start_disk_check)
 
     def stop(self) -> None:
         """Cancel the periodic tasks without waiting for them."""
@@ -100,22 +100,22 @@ class BackgroundTasks:
     # -- liveness (K5, M7, M5) -----------------------------------------------------------------------------
 
     def _liveness(self) -> None:
-        self._look_at_clock()
+        self._check_clock_bound()
         if not self._node.clock.within_bound():
             self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but these may (T1)
         elif not self._node.store.has_room:
             self._transfer_all(self._clock_watch.serving)  # this node accepts no writes, but these do (P1)
-        now_us = self._node.body.time.monotonic_us()
+        now_us = self._node.env.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us
         self._placement.on_time()
         if not self._placement.scan_backoff.skips(self._node.store):
-            self._look_at_leaders(now_us, late=late)
+            self._scan_leaders(now_us, late=late)
         self._node.sql.on_time()
 
-    def _look_at_leaders(self, now_us: int, *, late: bool) -> None:
+    def _scan_leaders(self, now_us: int, *, late: bool) -> None:
         leaders = list(self._node.store.leaders())
-        self._look_at_version(leaders)
+        self._check_version(leaders)
         for replica in leaders:
             leaseholder = replica.leaseholder
             if leaseholder is not None:
@@ -124,7 +124,7 @@ class BackgroundTasks:
                 if leaseholder.state.decisions:
                     self._finish_decisions(replica, now_us)
                 self._close_timestamp(replica, leaseholder)
-        self._placement.look_at(leaders)
+        self._placement.run_queues(leaders)
 
     def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
         if (
@@ -136,11 +136,11 @@ class BackgroundTasks:
                 leaseholder.close_timestamp()
             self._node.store.carry_out(replica)
 
-    def _look_at_version(self, leads: Iterable[Replica]) -> None:
+    def _check_version(self, leads: Iterable[Replica]) -> None:
         if self._node.version.is_due() and any(replica.range_id == 1 for replica in leads):
             self._node.spawn(self._node.version.keep_up(), "cluster version")
 
-    def _look_at_clock(self) -> None:
+    def _check_clock_bound(self) -> None:
         if self._node.clock_bound.is_outgrown():
             self._node.spawn(self._node.clock_bound.keep_up(), "clock bound")
         if not self._comparing:
@@ -152,7 +152,7 @@ class BackgroundTasks:
         self._comparing = True
         try:
             others = [member for member in node.all_members() if member.node != node.node]
-            await self._clock_watch.look(others, None if node.identity.left_host else node.options.host_id)
+            await self._clock_watch.check(others, None if node.identity.left_host else node.options.host_id)
             node.store.full_peers = set(self._clock_watch.full)
             if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
                 node.retire()
@@ -171,11 +171,11 @@ class BackgroundTasks:
         for (gateway_node, incarnation), attempts in queries.items():
             query = AliveQuery(replica.range_id, incarnation, attempts)
             if gateway_node == node.node:
-                self.on_alive(self.who_lives(query))
+                self.on_alive(self.report_live_attempts(query))
             else:
                 node.send(gateway_node, query)
 
-    def who_lives(self, query: AliveQuery) -> AliveReply:
+    def report_live_attempts(self, query: AliveQuery) -> AliveReply:
         """Report which of these attempts this node is still the gateway of (K5)."""
         mine = self._node.transactions if query.incarnation == self._node.incarnation else {}
         alive = [attempt for attempt in query.attempts if attempt in mine]
@@ -188,7 +188,7 @@ class BackgroundTasks:
         leaseholder = slot.replica.leaseholder if slot is not None else None
         if slot is None or leaseholder is None or not leaseholder.serving:
             return
-        now_us = self._node.body.time.monotonic_us()
+        now_us = self._node.env.time.monotonic_us()
         for attempt in reply.alive:
             leaseholder.on_alive(attempt, now_us)
         for attempt in reply.ended:
@@ -202,7 +202,7 @@ class BackgroundTasks:
             own = (min(part[0][0] for part in parts), max(part[-1][0] for part in parts))
             self._node.spawn(self._recover(record, own), f"recover {attempt.hex()}")
 
-    async def _recover(self, record: Prepared, own: recovery.SpanPair) -> None:
+    async def _recover(self, record: PreparedAttempt, own: recovery.SpanPair) -> None:
         """Ask the anchor for the outcome and finish the attempt (M7). The next liveness check retries a failure."""
         attempt = record.txn.attempt
         sender = self._node.sender
@@ -210,7 +210,7 @@ class BackgroundTasks:
         try:
             await recovery.recover(sender, attempt, record.anchor, own, deadline_us)
         except UnavailableError as error:
-            self._node.body.event(f"recovery of {attempt.hex()} waits: {error.message}")
+            self._node.env.event(f"recovery of {attempt.hex()} waits: {error.message}")
         finally:
             self._recovering.pop(attempt, None)
 
@@ -221,7 +221,7 @@ class BackgroundTasks:
             return
         for attempt, decision in list(state.decisions.items()):
             seen_us = self._decisions_seen.setdefault(attempt, now_us)
-            if now_us - seen_us > DECISION_PATIENCE_US and attempt not in self._recovering:
+            if now_us - seen_us > DECISION_TIMEOUT_US and attempt not in self._recovering:
                 self._recovering[attempt] = None
                 self._node.spawn(self._finish(decision), f"finish {attempt.hex()}")
         if len(self._decisions_seen) > 1000:
@@ -236,7 +236,7 @@ class BackgroundTasks:
                 sender, decision.attempt, decision.anchor, decision.at, spans, (b"", b""), deadline_us
             )
         except UnavailableError as error:
-            self._node.body.event(f"resolving {decision.attempt.hex()} waits: {error.message}")
+            self._node.env.event(f"resolving {decision.attempt.hex()} waits: {error.message}")
         finally:
             self._recovering.pop(decision.attempt, None)
             self._decisions_seen.pop(decision.attempt, None)
@@ -252,7 +252,7 @@ class BackgroundTasks:
     def _compact(self) -> None:
         self._node.spawn(self._node.store.compact(), "compact")
 
-    def _look_at_disk(self) -> None:
+    def _start_disk_check(self) -> None:
         self._node.spawn(self._node.store.check_disk(), "disk")
 
     # -- draining ------------------------------------------------------------------------------------------
@@ -260,8 +260,8 @@ class BackgroundTasks:
     async def hand_over_leases(self) -> None:
         """Transfer each lease to a live replica, and wait until all have moved or the time limit has passed."""
         node = self._node
-        deadline_us = node.body.time.monotonic_us() + LEASES_HANDOVER_US
-        while node.body.time.monotonic_us() < deadline_us:
+        deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
+        while node.env.time.monotonic_us() < deadline_us:
             # Nodes that stop together would pass their leases to and fro.
             unable = {one for one, report in self._placement.store_pool.reports.items() if not report.able}
             if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unable):
@@ -287,17 +287,17 @@ class BackgroundTasks:
         state = replica.state
         if state is None:
             return
-        target = targets[self._node.body.rand.randrange(len(targets))]
+        target = targets[self._node.env.rand.randrange(len(targets))]
         try:
             self._node.store.handle(replica.range_id, api.TransferLease(state.descriptor.start, target), None)
         except ProposalDropped:
             return  # another transfer is in progress; the next round sees its result
         except TxndbError as error:
-            self._node.body.event(f"lease of range {replica.range_id}: {error.message}")
+            self._node.env.event(f"lease of range {replica.range_id}: {error.message}")
 
     # -- comparing replicas --------------------------------------------------------------------------------
 
-    def digests(self) -> dict[int, tuple[int, bytes]]:
+    def checksums(self) -> dict[int, tuple[int, bytes]]:
         """Return (applied index, SHA-256 of the whole replicated state) for each range on this node."""
         states = [slot.replica.state for _, slot in sorted(self._node.store.slots.items())]
         return {

@@ -44,7 +44,7 @@ ROUNDS_PER_TTL: Final = 32
 Command = GcCommand | OutcomeGcCommand
 
 
-class Collector:
+class GarbageCollector:
     """Runs the rounds of garbage collection on one node."""
 
     def __init__(self, node: NodeRole) -> None:
@@ -67,7 +67,7 @@ class Collector:
                 for make in (self._versions, self._outcomes):
                     # A clock that is ahead would remove versions that every snapshot needs (T1).
                     if replica.leaseholder is not None and self._node.clock.within_bound():
-                        command = make(replica.leaseholder, self._node.body.time.wall_us())
+                        command = make(replica.leaseholder, self._node.env.time.wall_us())
                         if command is not None:
                             await self._collect(replica, command)
         finally:
@@ -122,7 +122,7 @@ class Collector:
             async with asyncio.timeout(PIECE_S):
                 effect = await waiter
         except TxndbError as error:
-            self._node.body.event(f"gc of range {replica.range_id} waits: {error.message}")
+            self._node.env.event(f"gc of range {replica.range_id} waits: {error.message}")
             return None
         except TimeoutError:
             return None

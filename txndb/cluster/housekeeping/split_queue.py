@@ -48,7 +48,7 @@ class SplitQueue:
         self._node = node
         self._scan_backoff = ScanBackoff()
         self._zones = node.policy
-        self._weighing = False
+        self._measuring = False
         self._newcomer: tuple[Replica, NodeId] | None = None
         """The range that last got a new replica, and that replica's node."""
 
@@ -71,16 +71,16 @@ class SplitQueue:
                 # Groups of two come first, because they tolerate no failure. Range 1 is last among equals: while it
                 # waits for a new replica, no node can join.
                 short.append((-len(state.descriptor.replicas), -replica.range_id, replica))
-        if due and not self._weighing:
-            self._weighing = True
-            self._node.spawn(self._weigh_all(), "sizes")
+        if due and not self._measuring:
+            self._measuring = True
+            self._node.spawn(self._measure_all(), "sizes")
         for _, _, replica in sorted(short, key=lambda each: each[:2]):
-            if not self._newcomer_has_its_data() or self._add_replica(replica):
+            if not self._new_replica_caught_up() or self._add_replica(replica):
                 return
 
     # -- replicas ------------------------------------------------------------------------------------------
 
-    def _newcomer_has_its_data(self) -> bool:
+    def _new_replica_caught_up(self) -> bool:
         if self._newcomer is None:
             return True
         replica, node = self._newcomer
@@ -111,12 +111,12 @@ class SplitQueue:
 
     # -- sizes ---------------------------------------------------------------------------------------------
 
-    async def _weigh_all(self) -> None:
+    async def _measure_all(self) -> None:
         try:
             while (replica := self._next_due()) is not None and replica.state is not None:
-                await self.weigh(replica.state)
+                await self.check_size(replica.state)
         finally:
-            self._weighing = False
+            self._measuring = False
 
     def _next_due(self) -> Replica | None:
         leaders = self._node.store.leaders()
@@ -144,12 +144,12 @@ class SplitQueue:
     def _bytes_max(self, state: RangeState) -> int:
         return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
 
-    async def weigh(self, state: RangeState) -> None:
+    async def check_size(self, state: RangeState) -> None:
         """Measure a range, and split it if it is too large. Its halves are then measured again."""
         bytes_max = self._bytes_max(state)
         size, cut = await self._measure(state, bytes_max)
         if size > bytes_max and cut is not None:
-            await self.split(cut, loose=True)
+            await self.split(cut, mergeable=True)
             return
         # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
         rest = size if size > bytes_max else max(bytes_max - size, bytes_max // 8)
@@ -177,17 +177,17 @@ class SplitQueue:
         nearest = min(marks, key=lambda mark: abs(mark[0] - size // 2), default=None)
         return size, nearest[1] if nearest is not None else None
 
-    async def split(self, cut: bytes, *, loose: bool = False) -> None:
-        """Make `cut` the start of a range. With `loose`, a later merge may remove the new boundary."""
+    async def split(self, cut: bytes, *, mergeable: bool = False) -> None:
+        """Make `cut` the start of a range. With `mergeable`, a later merge may remove the new boundary."""
         node = self._node
         deadline_us = node.sender.deadline_us()
         if (await node.sender.route(cut, deadline_us)).start == cut:
             found = (await node.sender.describe(cut, deadline_us, measure=False)).descriptor
-            if found.start == cut and (loose or not found.loose):
+            if found.start == cut and (mergeable or not found.mergeable):
                 return
         right_id = await self._new_range_id()
         while True:
-            request = api.SplitAt(cut, right_id, loose and node.version_in_use >= Since.PLACEMENT)
+            request = api.SplitAt(cut, right_id, mergeable and node.version_in_use >= Since.PLACEMENT)
             response = await node.sender.send(cut, request, deadline_us)
             if isinstance(response, api.Ok):
                 return

@@ -28,7 +28,7 @@ CLAIM_TIMEOUT_US = 1_000_000
 METHOD = "claim"
 
 
-class Claim(msgspec.Struct, frozen=True, array_like=True):
+class NodeClaim(msgspec.Struct, frozen=True, array_like=True):
     """A process's claim to run as this node."""
 
     cluster_id: bytes
@@ -44,7 +44,7 @@ class ClaimAnswer(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_claim = msgspec.msgpack.Decoder(Claim).decode
+_decode_claim = msgspec.msgpack.Decoder(NodeClaim).decode
 _decode_answer = msgspec.msgpack.Decoder(ClaimAnswer).decode
 
 
@@ -55,18 +55,18 @@ def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member],
     return _encode(ClaimAnswer(cluster_id, node, known.incarnation if known is not None else 0))
 
 
-async def must_be_alone(body: Environment, identity: Identity, members: list[Member]) -> None:
+async def check_sole_process(env: Environment, identity: Identity, members: list[Member]) -> None:
     """Raise `StoreError` when another process runs, or has run since, as the node of this directory.
 
     `identity` is as the directory has it, before this start. Takes at most `CLAIM_TIMEOUT_US`.
     """
-    claim = _encode(Claim(identity.cluster_id, identity.node))
+    claim = _encode(NodeClaim(identity.cluster_id, identity.node))
 
     async def ask(address: str) -> ClaimAnswer | None:
-        deadline_us = body.time.monotonic_us() + CLAIM_TIMEOUT_US
-        while (left_us := deadline_us - body.time.monotonic_us()) > 0:
+        deadline_us = env.time.monotonic_us() + CLAIM_TIMEOUT_US
+        while (left_us := deadline_us - env.time.monotonic_us()) > 0:
             try:
-                return _decode_answer(await body.transport.call(address, METHOD, claim, left_us))
+                return _decode_answer(await env.transport.call(address, METHOD, claim, left_us))
             except DamagedError:
                 continue  # some process listens there, and it may be the original
             except (TxndbError, msgspec.MsgspecError):

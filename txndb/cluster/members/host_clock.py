@@ -98,23 +98,23 @@ def _here(host: HostClockNode, members: list[Member]) -> HostClockCheck:
     return HostClockCheck(known.cluster_id, host.node, here, known.settled_bound_us, members, trusted)
 
 
-async def find_out(host: HostClockNode, join: list[str]) -> None:
+async def check_host(host: HostClockNode, join: list[str]) -> None:
     """Wait until the node may use its clock, then mark the clock as trusted and store the host."""
-    body, here = host.body, host.options.host_id
+    env, here = host.env, host.options.host_id
     moved = host.identity.host_id not in (None, here)
-    began_us = body.time.monotonic_us()
+    began_us = env.time.monotonic_us()
     problem: TxndbError | None = None
     while not host.identity.settled_bound_us:
         answers = await _ask(host, host.membership.snapshot(), join)
         silent = [m.node for m in host.membership.snapshot() if m.node not in answers and m.node != host.node]
-        waited_us = body.time.monotonic_us() - began_us
+        waited_us = env.time.monotonic_us() - began_us
         if any(found.host_id != here for found in answers.values()):
             try:
                 await host.clock_bound.spread(max(found.settled_us for found in answers.values()))
                 break
             except (UnavailableError, StoreError) as error:  # members may start, or clocks synchronize
                 if problem is None or problem.message != error.message:
-                    body.event(f"this node is on another host than others: {error.message}")
+                    env.event(f"this node is on another host than others: {error.message}")
                 problem = error
                 reached = _serving(answers) | _silent(host, answers)
                 if host.identity.host_id == here and not _moved_apart(host, reached):
@@ -125,7 +125,7 @@ async def find_out(host: HostClockNode, join: list[str]) -> None:
     if host.identity.host_id != here:
         await host.remember(msgspec.structs.replace(host.identity, host_id=here))
     host.clock.placed = True
-    host.membership.tell_all()  # nodes on other hosts that continued while this one did not serve check again
+    host.membership.broadcast_members()  # nodes on other hosts that continued while this one did not serve check again
     on_reached(host)  # covers members that connected since the last request
 
 
@@ -173,7 +173,7 @@ async def _regain_trust(host: HostClockNode) -> None:
             except (UnavailableError, StoreError) as error:
                 if problem != error.message:
                     problem = error.message
-                    host.body.event(f"this node stops serving, others are on another host: {problem}")
+                    host.env.event(f"this node stops serving, others are on another host: {problem}")
         elif not _moved_apart(host, serving | _silent(host, answers)):
             break
         await asyncio.sleep(PAUSE_S)
@@ -193,7 +193,7 @@ async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> d
 
     async def ask(address: str) -> HostClockCheck | None:
         try:
-            return _decode(await host.body.transport.call(address, METHOD, question, ASK_TIMEOUT_US))
+            return _decode(await host.env.transport.call(address, METHOD, question, ASK_TIMEOUT_US))
         except (TxndbError, msgspec.MsgspecError):
             return None  # it is down, starting, or of another version
 

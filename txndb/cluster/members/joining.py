@@ -51,7 +51,7 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
             except TxndbError as error:
                 if complaints.get(address) != error.message:  # each reason once, not five times a second
                     complaints[address] = error.message
-                    node.body.event(f"cannot join through {address} yet: {error.message}")
+                    node.env.event(f"cannot join through {address} yet: {error.message}")
         await asyncio.sleep(JOIN_PAUSE_S)
 
 
@@ -88,7 +88,7 @@ async def announce(node: JoiningNode, addresses: list[str]) -> None:
             except TxndbError as error:
                 if refusal != error.message:
                     refusal = error.message
-                    node.body.event(f"announce: {refusal}")
+                    node.env.event(f"announce: {refusal}")
                 continue
             await node.clock_bound.learn(response)
             await node.version.learn(response.promised_version, response.version)
@@ -102,7 +102,7 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
     """A store that comes back with `--join` must belong to the cluster it is pointed at."""
     for address in addresses:
         try:
-            answer = await node.body.transport.call(address, "cluster-id", b"", CHECK_TIMEOUT_US)
+            answer = await node.env.transport.call(address, "cluster-id", b"", CHECK_TIMEOUT_US)
         except UnavailableError:
             continue
         if answer and answer != node.cluster_id:
@@ -115,7 +115,7 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
 
 async def _ask(node: JoiningNode, address: str, id_only: bool = False) -> JoinResponse:
     """Send one join request. It is rebuilt each time, because the clock may be synchronized by now."""
-    time = node.body.time
+    time = node.env.time
     request = JoinRequest(
         PROTOCOL_VERSION,
         node.cluster_id,
@@ -128,9 +128,9 @@ async def _ask(node: JoiningNode, address: str, id_only: bool = False) -> JoinRe
         time.error_us(),
         time.error_us(off_host=True),
         id_only,
-        node.version.spoken,
+        node.version.binary_version,
     )
-    payload = await node.body.transport.call(address, "join", encode_join(request), JOIN_TIMEOUT_US)
+    payload = await node.env.transport.call(address, "join", encode_join(request), JOIN_TIMEOUT_US)
     return decode_join_response(payload)
 
 

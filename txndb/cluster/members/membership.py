@@ -19,7 +19,7 @@ from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.identity import Identity
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.members.version import ClusterVersion
-from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member, Members
 from txndb.encoding.keys import SYSTEM
@@ -86,10 +86,14 @@ class Membership:
         """Merge a peer's member list. Returns whether anything was new, which is then sent to all other members."""
         changed: list[Member] = []
         for member in members:
-            if self._node.policy.stage(member.node) is Stage.DECOMMISSIONED:
+            if self._node.policy.stage(member.node) is DecommissionStage.DECOMMISSIONED:
                 continue
             known = self.members.get(member.node)
-            if known is not None and member.incarnation == known.incarnation and member.speaks > known.speaks:
+            if (
+                known is not None
+                and member.incarnation == known.incarnation
+                and member.binary_version > known.binary_version
+            ):
                 # A member of version 1 forwards other members without their binary version.
                 self.members[member.node] = member
             elif known is None or member.incarnation > known.incarnation:
@@ -97,22 +101,22 @@ class Membership:
                 changed.append(member)
         if changed:
             self._node.on_members(changed)
-            self.tell_all()
+            self.broadcast_members()
         return bool(changed)
 
     def snapshot(self) -> list[Member]:
         """All members, by node id."""
         return [self.members[node] for node in sorted(self.members)]
 
-    def tell(self, to: NodeId) -> None:
+    def send_members_to(self, to: NodeId) -> None:
         """Send the member list to one peer."""
         self._node.send_members(to, Members(self.snapshot()))
 
-    def tell_all(self) -> None:
+    def broadcast_members(self) -> None:
         """Send the member list to every other member."""
         for node in sorted(self.members):
             if node != self._node.node:
-                self.tell(node)
+                self.send_members_to(node)
 
     async def admit(self, kv: KV, clock_bound: ClockBound, payload: bytes) -> bytes:
         """Answer a join request (a unary call). Raises `StoreError` for another cluster or protocol, and for an invalid
@@ -133,10 +137,10 @@ class Membership:
             raise StoreError(
                 f"a node that joins must be reachable: {e.message}", hint="See --advertise."
             ) from None
-        if self._node.policy.stage(request.node) >= Stage.STOPPING:
+        if self._node.policy.stage(request.node) >= DecommissionStage.STOPPING:
             raise decommissioned(request.node)
-        self._node.version.must_support(request.speaks)
-        clock_bound.must_be_placed()
+        self._node.version.must_support(request.binary_version)
+        clock_bound.check_host_known()
         if request.id_only:
             return self._answer(await self._new_node_id(kv))
         known = self.members.get(request.node)
@@ -147,7 +151,7 @@ class Membership:
                         known,
                         incarnation=request.incarnation,
                         address=request.address,
-                        speaks=request.speaks,
+                        binary_version=request.binary_version,
                     )
                 ]
             )
@@ -160,7 +164,7 @@ class Membership:
             request.sql_address,
             request.locality,
             request.host_id,
-            request.speaks,
+            request.binary_version,
         )
         self.merge([member])
         await self.write_row(kv, member)
@@ -220,13 +224,13 @@ async def take_number(kv: KV, key: bytes, least: int) -> int:
     return taken
 
 
-class Change(Protocol):
+class RowUpdate(Protocol):
     """Computes a row's new value from its old one. None leaves the row unchanged."""
 
     def __call__(self, old: bytes | None, /) -> bytes | None: ...
 
 
-async def change_row(kv: KV, key: bytes, change: Change) -> None:
+async def change_row(kv: KV, key: bytes, change: RowUpdate) -> None:
     """Change one row in a transaction of its own. Raises `RetryError` after `JOIN_ATTEMPTS_MAX` conflicts."""
 
     async def write(txn: Txn) -> None:

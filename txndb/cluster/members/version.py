@@ -56,7 +56,7 @@ _decode = msgspec.msgpack.Decoder(VersionCall).decode
 class VersionNode(Protocol):
     """The part of a node that `ClusterVersion` uses."""
 
-    body: Environment
+    env: Environment
     node: NodeId
 
     @property
@@ -76,8 +76,8 @@ class VersionNode(Protocol):
 class ClusterVersion:
     """Tracks and raises the cluster version on one member."""
 
-    def __init__(self, node: VersionNode, spoken: int = BINARY_VERSION) -> None:
-        self.spoken = spoken
+    def __init__(self, node: VersionNode, binary_version: int = BINARY_VERSION) -> None:
+        self.binary_version = binary_version
         """The newest version that this member's binary supports."""
         self._node = node
         self._raising = False
@@ -94,7 +94,7 @@ class ClusterVersion:
         return not self._raising and self._common() > self._node.identity.version
 
     def _common(self) -> int:
-        return min((member.speaks for member in self._node.all_members()), default=0)
+        return min((member.binary_version for member in self._node.all_members()), default=0)
 
     async def keep_up(self) -> None:
         """Raise the version to the newest that all members support. It is retried while `is_due`."""
@@ -102,12 +102,12 @@ class ClusterVersion:
         version = self._common()
         try:
             await self._raise(version)
-            self._node.body.event(f"the cluster's version is {version}")
+            self._node.env.event(f"the cluster's version is {version}")
             self._problem = ""
         except TxndbError as error:
             if self._problem != error.message:
                 self._problem = error.message
-                self._node.body.event(f"the cluster's version cannot be raised yet: {error.message}")
+                self._node.env.event(f"the cluster's version cannot be raised yet: {error.message}")
         finally:
             self._raising = False
 
@@ -120,7 +120,7 @@ class ClusterVersion:
                 if member.node == self._node.node:
                     await self._take(call)
                 else:
-                    await self._node.body.transport.call(
+                    await self._node.env.transport.call(
                         member.address, METHOD, _encode(call), CALL_TIMEOUT_US
                     )
 
@@ -133,8 +133,10 @@ class ClusterVersion:
         return b"ok"
 
     async def _take(self, call: VersionCall) -> None:
-        if call.version > self.spoken:
-            raise StoreError(f"node {self._node.node} speaks version {self.spoken}, not {call.version}")
+        if call.version > self.binary_version:
+            raise StoreError(
+                f"node {self._node.node} speaks version {self.binary_version}, not {call.version}"
+            )
         if call.in_use and self._node.identity.promised_version < call.version:
             raise ProtocolError("the cluster's version was taken into use before it was promised")
         await self._remember(call.version, call.version if call.in_use else 0)
@@ -144,9 +146,9 @@ class ClusterVersion:
 
     async def learn(self, promised: int, in_use: int) -> None:
         """Adopt the versions that the member that accepted this node's join request has promised and uses."""
-        if promised > self.spoken:
+        if promised > self.binary_version:
             raise StoreError(
-                f"the cluster is at version {promised}; this program speaks version {self.spoken}",
+                f"the cluster is at version {promised}; this program speaks version {self.binary_version}",
                 hint="Start the node with the release that the other members run.",
             )
         await self._remember(promised, in_use)
@@ -168,11 +170,11 @@ class ClusterVersion:
         # The caller may be cancelled meanwhile.
         await asyncio.shield(self._node.spawn(remember(), "cluster version"))
 
-    def must_support(self, spoken: int) -> None:
+    def must_support(self, binary_version: int) -> None:
         """Raise `StoreError` if a binary is too old to be a member."""
         promised = self._node.identity.promised_version
-        if spoken < promised:
+        if binary_version < promised:
             raise StoreError(
-                f"this cluster is at version {promised}; the node that asks speaks version {spoken}",
+                f"this cluster is at version {promised}; the node that asks speaks version {binary_version}",
                 hint="Start it with the release that the members run.",
             )

@@ -18,7 +18,7 @@ from txndb.cluster.policy import Zone, meets
 from txndb.ids import NodeId
 from txndb.raft.quorum import majority_value
 
-NOBODY: Final = NodeId(0)
+NO_NODE: Final = NodeId(0)
 TIERS_MAX: Final = 6
 MARGIN_PERCENT: Final = 5
 LOAD_MIN: Final = 200
@@ -88,13 +88,13 @@ def choose_change(
         return None
     able = [one for one in others if one.takes and zone.admits(one.locality)]
     if len(voters) > zone.num_replicas:
-        out = min(voters, key=lambda one: (one.live, faults(_without(voters, one), zone), -one.replicas))
-        return ReplicaChange(Reason.ZONE, NOBODY, out.node)
+        out = min(voters, key=lambda one: (one.live, faults(_other_voters(voters, one), zone), -one.replicas))
+        return ReplicaChange(Reason.ZONE, NO_NODE, out.node)
     if not able:
         return None
     if len(voters) < zone.num_replicas and not any(one.dead for one in voters):
         best = min(able, key=lambda one: (faults([*voters, one], zone), one.replicas))
-        return ReplicaChange(Reason.REPAIR, best.node, NOBODY)
+        return ReplicaChange(Reason.REPAIR, best.node, NO_NODE)
     return _choose_swap(voters, able, zone, balance)
 
 
@@ -102,7 +102,7 @@ def _choose_swap(
     voters: Sequence[NodeView], able: Sequence[NodeView], zone: Zone, balance: bool
 ) -> ReplicaChange | None:
     def after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], int]:
-        return faults([*_without(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
+        return faults([*_other_voters(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
 
     out, new = min(((out, new) for out in voters for new in able), key=after)
     if out.dead or out.leaving:
@@ -144,20 +144,20 @@ def choose_leader(
         return able[0]
     for one in able if balance else ():
         if rank(one) == rank(me):
-            if is_uneven(me.leases, one.leases) and not _sheds(one.load + load, me.load - load, load):
+            if is_uneven(me.leases, one.leases) and not _should_shed(one.load + load, me.load - load, load):
                 return one
-            if one.leases <= me.leases and _sheds(me.load, one.load, load):
+            if one.leases <= me.leases and _should_shed(me.load, one.load, load):
                 return one
     return None
 
 
-def _sheds(mine: int, theirs: int, load: int) -> bool:
+def _should_shed(mine: int, theirs: int, load: int) -> bool:
     """Whether a node is much busier than another, and moving this load takes a good part of the difference away."""
     difference = mine - theirs
     return difference > max(LOAD_MIN, mine * 3 // 5) and difference // 20 < load < difference * 2 // 3
 
 
-def _without(voters: Sequence[NodeView], out: NodeView) -> list[NodeView]:
+def _other_voters(voters: Sequence[NodeView], out: NodeView) -> list[NodeView]:
     return [one for one in voters if one is not out]
 
 

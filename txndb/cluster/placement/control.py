@@ -12,7 +12,7 @@ from txndb.cluster.placement.keeper import must_be_upgraded
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import shape_of
 from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read_value
-from txndb.cluster.policy import Policy, Settings, TableZone, Zone, meets
+from txndb.cluster.policy import ClusterSettings, Policy, TableZone, Zone, meets
 from txndb.cluster.role import NodeRole
 from txndb.errors import sql_error
 from txndb.ids import NodeId, Timestamp
@@ -24,10 +24,10 @@ from txndb.sql.session.cluster import RangeShape
 class Control:
     """Implements `ClusterControl` on one node."""
 
-    def __init__(self, node: NodeRole, placement: Placement, nearby: FollowerReads) -> None:
+    def __init__(self, node: NodeRole, placement: Placement, follower_reads: FollowerReads) -> None:
         self._node = node
         self._placement = placement
-        self._nearby = nearby
+        self._follower_reads = follower_reads
 
     def settings(self, name: str = "") -> list[tuple[str, str]]:
         kinds = {name: kind_of(SETTINGS, name)} if name else SETTINGS
@@ -35,7 +35,7 @@ class Control:
 
     async def set_setting(self, name: str, text: str | None) -> None:
         kind_of(SETTINGS, name)
-        given = {name: getattr(Settings(), name) if text is None else read_value(SETTINGS, name, text)}
+        given = {name: getattr(ClusterSettings(), name) if text is None else read_value(SETTINGS, name, text)}
         await self._placement.keeper.change(
             lambda policy: replace(policy, settings=replace(policy.settings, **given))
         )
@@ -46,7 +46,7 @@ class Control:
         for name, text in options.items():
             kind_of(ZONE_OPTIONS, name)
             given[name] = getattr(Zone(), name) if text is None else read_value(ZONE_OPTIONS, name, text)
-        self._must_be_met(Zone(**given))
+        self._check_satisfiable(Zone(**given))
 
         def change(policy: Policy) -> Policy:
             if not table_id:
@@ -73,7 +73,7 @@ class Control:
     def _localities(self) -> list[tuple[str, ...]]:
         return [view.locality for view in self._placement.store_pool.views().values() if not view.leaving]
 
-    def _must_be_met(self, zone: Zone) -> None:
+    def _check_satisfiable(self, zone: Zone) -> None:
         """Reject a constraint that no node matches, so that a typo is not taken for a rule in force."""
         for demands in (*(demands for demands, _ in zone.constraints), *zone.lease_preferences):
             if not any(meets(locality, demands) for locality in self._localities()):
@@ -97,7 +97,7 @@ class Control:
             start = told.descriptor.end
         return found
 
-    async def loosen(self, keys: Sequence[bytes]) -> None:
+    async def unsplit(self, keys: Sequence[bytes]) -> None:
         must_be_upgraded(self._node)
         sender = self._node.sender
         for key in keys:
@@ -106,10 +106,10 @@ class Control:
                 continue
 
     def follower_timestamp(self) -> Timestamp:
-        return self._nearby.follower_timestamp()
+        return self._follower_reads.follower_timestamp()
 
-    async def newest_nearby(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
-        return await self._nearby.newest(spans)
+    async def newest_follower_ts(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
+        return await self._follower_reads.newest(spans)
 
 
 def _checked(policy: Policy) -> Policy:

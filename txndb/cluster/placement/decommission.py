@@ -1,8 +1,8 @@
 """Decommissioning (G12): the operator's commands, and the steps that follow automatically.
 
-The stages are `txndb.cluster.policy.Stage`. Leaders move leases and replicas away as soon as they know of the first.
-The member that leads range 1 takes each further step when its condition holds, so none depends on the session that
-asked. A catalog lease of the node is waited out like that of any silent node (D4).
+The stages are `txndb.cluster.policy.DecommissionStage`. Leaders move leases and replicas away as soon as they know of
+the first. The member that leads range 1 takes each further step when its condition holds, so none depends on the
+session that asked. A catalog lease of the node is waited out like that of any silent node (D4).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from txndb.cluster.placement.inventory import collect_inventories, cover_all, ranges_of
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.store_pool import AWAY_US, StorePool
-from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.errors import sql_error
@@ -56,10 +56,10 @@ class Decommissioner:
         dropped = {table for table, row in zip(zoned, rows, strict=True) if row is None}
 
         def change(policy: Policy) -> Policy:
-            if policy.stage(one) is not Stage.ACTIVE:
+            if policy.stage(one) is not DecommissionStage.ACTIVE:
                 return policy
-            self._must_be_spared(policy, self._member(policy, one).node, dropped)
-            return replace(policy, stages=policy.stages | {one: Stage.DECOMMISSIONING})
+            self._check_not_needed(policy, self._member(policy, one).node, dropped)
+            return replace(policy, stages=policy.stages | {one: DecommissionStage.DECOMMISSIONING})
 
         await self._keeper.change(change)
 
@@ -75,7 +75,7 @@ class Decommissioner:
         await self._keeper.change(change)
 
     def _member(self, policy: Policy, one: NodeId) -> Member:
-        if policy.stage(one) >= Stage.STOPPING:
+        if policy.stage(one) >= DecommissionStage.STOPPING:
             hint = "Its machine can join as a new node, with an empty data directory."
             raise sql_error("55000", f"node {one} is decommissioned", hint=hint)
         for member in self._node.all_members():
@@ -83,13 +83,13 @@ class Decommissioner:
                 return member
         raise sql_error("42704", f"node {one} does not exist")
 
-    def _must_be_spared(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
+    def _check_not_needed(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
         """Raise 55000 if some zone needs the node. Zones of `dropped` tables stay until GC, and do not count."""
         # Judge by silence, not by reports: the node that replaces it may have only just joined.
         present = [
             v for v in self._store_pool.views().values() if self._store_pool.silent_us(v.node) < AWAY_US
         ]
-        staying = [v for v in present if v.node != one and policy.stage(v.node) is Stage.ACTIVE]
+        staying = [v for v in present if v.node != one and policy.stage(v.node) is DecommissionStage.ACTIVE]
         for table_id in (0, *sorted(policy.tables.keys() - dropped)):
             zone = policy.zone_of(table_id)
             count = sum(zone.admits(view.locality) for view in staying)
@@ -107,13 +107,15 @@ class Decommissioner:
     def on_time(self) -> None:
         """Called about once a second on the leader of range 1."""
         leaving = {
-            one: stage for one, stage in self._node.policy.stages.items() if stage < Stage.DECOMMISSIONED
+            one: stage
+            for one, stage in self._node.policy.stages.items()
+            if stage < DecommissionStage.DECOMMISSIONED
         }
         if leaving and not self._stepping:
             self._stepping = True
             self._node.spawn(self._step(leaving), "decommissioning")
 
-    async def _step(self, leaving: dict[NodeId, Stage]) -> None:
+    async def _step(self, leaving: dict[NodeId, DecommissionStage]) -> None:
         try:
             for one, stage in leaving.items():
                 if await self._is_over(one, stage):
@@ -121,24 +123,24 @@ class Decommissioner:
         finally:
             self._stepping = False
 
-    async def _advance(self, one: NodeId, stage: Stage) -> None:
+    async def _advance(self, one: NodeId, stage: DecommissionStage) -> None:
         def change(policy: Policy) -> Policy:
             if policy.stage(one) is not stage:
                 return policy
-            return replace(policy, stages=policy.stages | {one: Stage(stage + 1)})
+            return replace(policy, stages=policy.stages | {one: DecommissionStage(stage + 1)})
 
         await self._keeper.change(change)
-        self._node.body.event(f"node {one} is {self._node.policy.stage(one).name.lower()}")
+        self._node.env.event(f"node {one} is {self._node.policy.stage(one).name.lower()}")
 
-    async def _is_over(self, one: NodeId, stage: Stage) -> bool:
+    async def _is_over(self, one: NodeId, stage: DecommissionStage) -> bool:
         node, views = self._node, self._store_pool.views().values()
-        if stage is Stage.STOPPING:
-            now_us = node.body.time.monotonic_us()
+        if stage is DecommissionStage.STOPPING:
+            now_us = node.env.time.monotonic_us()
             return (
                 not self._store_pool.is_live(one)
                 or now_us - self._stopping_us.setdefault(one, now_us) > STOPPING_US
             )
-        if stage is Stage.REFUSED:
+        if stage is DecommissionStage.REFUSED:
             return all(self._knows(view.node) for view in views if not view.dead)
         if not all(self._knows(view.node) for view in views if view.live):
             return False  # it might be given another replica

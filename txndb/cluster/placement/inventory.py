@@ -17,7 +17,7 @@ from txndb.txn.routing import RangeCache
 SUBJECT: Final = "inventory"
 
 
-class Held(msgspec.Struct, array_like=True):
+class ReplicaReport(msgspec.Struct, array_like=True):
     """The state of one replica, as it reports it."""
 
     range_id: RangeId
@@ -32,7 +32,7 @@ class Held(msgspec.Struct, array_like=True):
     load: int = 0
 
 
-class Work(msgspec.Struct, frozen=True, array_like=True):
+class RangeOperation(msgspec.Struct, frozen=True, array_like=True):
     """A background operation on a range."""
 
     queue: str
@@ -45,13 +45,13 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     """The replicas and the background work of one node."""
 
     node: NodeId
-    held: list[Held]
-    work: list[Work]
+    held: list[ReplicaReport]
+    work: list[RangeOperation]
 
 
-def held_of(replica: Replica) -> Held:
+def held_of(replica: Replica) -> ReplicaReport:
     """Describe a replica's current state."""
-    held = Held(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
+    held = ReplicaReport(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
     if (state := replica.state) is not None:
         held.descriptor, held.applied, held.closed_ts = state.descriptor, state.applied_index, state.closed_ts
         held.size_bytes = state.size_bytes

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.cluster.members.membership import change_row
-from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import CLUSTER, store_key
 from txndb.errors import sql_error
@@ -40,7 +40,11 @@ def stored_policy(engine: Engine) -> Policy | None:
 def newer_of(one: Policy, other: Policy) -> Policy:
     """Return the newer policy, plus the members that the other refuses: quorum recovery refuses some locally (G13)."""
     older, newer = (other, one) if one.version >= other.version else (one, other)
-    lost = {node: stage for node, stage in older.stages.items() if stage >= Stage.REFUSED > newer.stage(node)}
+    lost = {
+        node: stage
+        for node, stage in older.stages.items()
+        if stage >= DecommissionStage.REFUSED > newer.stage(node)
+    }
     return replace(newer, stages=newer.stages | lost) if lost else newer
 
 
@@ -56,7 +60,7 @@ class PolicyKeeper:
 
     def refused(self) -> list[NodeId]:
         """Return the nodes whose messages are ignored."""
-        return [node for node, stage in self.policy.stages.items() if stage >= Stage.REFUSED]
+        return [node for node, stage in self.policy.stages.items() if stage >= DecommissionStage.REFUSED]
 
     def on_time(self) -> None:
         """Read the local replica of the row: the node that changed it may have died before it announced that."""

@@ -21,7 +21,7 @@ SHARE: Final = 20
 
 def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, NodeView]) -> None:
     """Run one round of lease transfers. The coldest ranges go first, which disturbs the fewest clients."""
-    me, policy, now_us = views[node.node], node.policy, node.body.time.monotonic_us()
+    me, policy, now_us = views[node.node], node.policy, node.env.time.monotonic_us()
     held = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
     moved = 0
     content: set[object] = set()

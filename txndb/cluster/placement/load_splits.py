@@ -35,8 +35,8 @@ class LoadSplitter:
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
-        node, now_us = self._node, self._node.body.time.monotonic_us()
-        borders, load_max = node.policy.borders(), node.policy.settings.range_split_load
+        node, now_us = self._node, self._node.env.time.monotonic_us()
+        boundaries, load_max = node.policy.boundaries(), node.policy.settings.range_split_load
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None:
@@ -44,8 +44,8 @@ class LoadSplitter:
             here, load = holder.state.descriptor, holder.meter.read(now_us)
             if load and not is_cold(node, load):
                 holder.meter.warm_us = now_us
-            after = bisect_right(borders, here.start)
-            border = borders[after] if after < len(borders) and borders[after] < here.end else None
+            after = bisect_right(boundaries, here.start)
+            border = boundaries[after] if after < len(boundaries) and boundaries[after] < here.end else None
             busy = 0 < load_max < load and bool(node.live_peers)  # a single node has no peer to take a half
             if (border or busy) and here.range_id not in self.cutting:
                 self.cutting[here.range_id] = "zone" if border else "load"
@@ -56,9 +56,9 @@ class LoadSplitter:
         try:
             cut = border or await self._halving(holder)
             if cut is not None and holder.serving and not holder.has_long_transaction():
-                await self._node.growth.split(cut, loose=True)
+                await self._node.split_queue.split(cut, mergeable=True)
                 holder.meter.load //= 2
-                self._node.body.event(f"range {range_id} is split ({self.cutting[range_id]})")
+                self._node.env.event(f"range {range_id} is split ({self.cutting[range_id]})")
         finally:
             del self.cutting[range_id]
 

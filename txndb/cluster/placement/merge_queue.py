@@ -47,7 +47,7 @@ PAUSE_US_MIN: Final = 500_000
 that write may cause the next refusal."""
 
 
-class Neighbours(msgspec.Struct, frozen=True, array_like=True):
+class HoldsRangesQuery(msgspec.Struct, frozen=True, array_like=True):
     """Asks a node whether it durably holds both of these ranges."""
 
     left: RangeDescriptor
@@ -65,14 +65,14 @@ class MergeQueue:
         self._tries: dict[RangeId, tuple[int, int]] = {}
         """For each range: the number of merge attempts, and the time of the last."""
         self.merged_count = 0
-        node.questions.answer(SUBJECT, Neighbours, self._holds)
+        node.questions.answer(SUBJECT, HoldsRangesQuery, self._holds)
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
         inherited = self._store_pool.aligned_by_others()
         for replica in leaders:
             holder = replica.leaseholder
-            if holder is None or not holder.state.descriptor.loose or replica.range_id in self.merging:
+            if holder is None or not holder.state.descriptor.mergeable or replica.range_id in self.merging:
                 continue
             goes_on = holder.state.freeze is not None or replica.range_id in inherited
             if goes_on or (not self.merging and self._is_due(holder)):
@@ -80,7 +80,7 @@ class MergeQueue:
                 self._node.spawn(self._run(replica, holder), f"merge r{replica.range_id}")
 
     def _is_due(self, holder: Leaseholder) -> bool:
-        policy, state, now_us = self._node.policy, holder.state, self._node.body.time.monotonic_us()
+        policy, state, now_us = self._node.policy, holder.state, self._node.env.time.monotonic_us()
         after_us, (count, tried_us) = (
             policy.settings.range_merge_after,
             self._tries.get(state.range_id, (0, 0)),
@@ -92,26 +92,26 @@ class MergeQueue:
         start = state.descriptor.start
         return (
             state.measured_bytes < policy.zone_at(start).range_max_bytes // 2
-            and start not in policy.borders()
+            and start not in policy.boundaries()
         )
 
     async def _run(self, replica: Replica, holder: Leaseholder) -> None:
         range_id = replica.range_id
         self._tries[range_id] = (
             self._tries.get(range_id, (0, 0))[0] + 1,
-            self._node.body.time.monotonic_us(),
+            self._node.env.time.monotonic_us(),
         )
         try:
             with suppress(UnavailableError):
                 if holder.state.freeze is None and await self._merge(holder):
                     del self._tries[range_id]
                     self.merged_count += 1
-                    self._node.body.event(f"range {range_id} is merged into its left neighbour")
+                    self._node.env.event(f"range {range_id} is merged into its left neighbour")
                     return
             with suppress(UnavailableError):  # the next round continues
                 await self._thaw(replica, holder)
         finally:
-            self._replicate_queue.wishes.pop(range_id, None)
+            self._replicate_queue.pinned.pop(range_id, None)
             self.merging.discard(range_id)
 
     async def _merge(self, holder: Leaseholder) -> bool:
@@ -124,12 +124,12 @@ class MergeQueue:
             return False
         if not await self._align(holder, left) or not await self._all_hold(left, state.descriptor):
             return False
-        if not await self._insist(state.descriptor.start, api.Freeze(left)):
+        if not await self._repeat_until_idle(state.descriptor.start, api.Freeze(left)):
             return False
         right = state.descriptor
         if state.freeze is None or state.freeze.left != left or not await self._all_hold(left, right):
             return False
-        return await self._insist(left.start, api.Merge(left, right))
+        return await self._repeat_until_idle(left.start, api.Merge(left, right))
 
     async def _left_of(self, right: RangeDescriptor, key: bytes) -> api.Description:
         """Describe the range that holds the keys just below `right`, searching upwards from `key`."""
@@ -156,7 +156,7 @@ class MergeQueue:
         return all(hold.covers(one.start, one.end) == hold.covers(other.start, other.end) for hold in holds)
 
     async def _align(self, holder: Leaseholder, left: RangeDescriptor) -> bool:
-        self._replicate_queue.wishes[holder.state.range_id] = left.nodes()
+        self._replicate_queue.pinned[holder.state.range_id] = left.nodes()
         for _ in range(int(ALIGN_S / LOOK_S)):
             if not holder.serving or left.is_changing or left.may_merge(holder.state.descriptor):
                 break
@@ -167,9 +167,11 @@ class MergeQueue:
 
     async def _all_hold(self, left: RangeDescriptor, right: RangeDescriptor) -> bool:
         ask = self._node.questions.ask
-        return all(await gather([ask(one, SUBJECT, Neighbours(left, right), bool) for one in right.nodes()]))
+        return all(
+            await gather([ask(one, SUBJECT, HoldsRangesQuery(left, right), bool) for one in right.nodes()])
+        )
 
-    async def _holds(self, asked: Neighbours) -> bool:
+    async def _holds(self, asked: HoldsRangesQuery) -> bool:
         store = self._node.store
         for _ in range(int(STEP_US / 1e6 / LOOK_S)):
             if all(store.descriptor_of(one.range_id) == one for one in (asked.left, asked.right)):
@@ -178,7 +180,7 @@ class MergeQueue:
             await asyncio.sleep(LOOK_S)
         return False
 
-    async def _insist(self, key: bytes, request: api.Freeze | api.Merge) -> bool:
+    async def _repeat_until_idle(self, key: bytes, request: api.Freeze | api.Merge) -> bool:
         """Repeat the request until no transaction is active in the range, and return whether it succeeded."""
         sender = self._node.sender
         deadline_us = sender.deadline_us(STEP_US)

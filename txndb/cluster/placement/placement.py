@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from txndb.cluster.placement.decommission import Decommissioner
-from txndb.cluster.placement.inventory import SUBJECT, Inventory, Work, held_of
+from txndb.cluster.placement.inventory import SUBJECT, Inventory, RangeOperation, held_of
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.leases import spread_leases
 from txndb.cluster.placement.load_splits import LoadSplitter
@@ -62,20 +62,20 @@ class Placement:
 
     def _spread_policy(self) -> None:
         self._on_policy()
-        self.scan_backoff.rouse()
+        self.scan_backoff.reset()
         self._news = True
         for peer in self._node.live_peers:
             self._node.send(peer, PolicyNews(self.keeper.policy))
 
     def on_tick(self) -> None:
         """Called many times a second."""
-        if (self.replicate_queue.go_on() or self._news) and self._is_on():
+        if (self.replicate_queue.advance() or self._news) and self._is_on():
             self._news = False
             self.store_pool.count()
-            self.store_pool.report(list(self.replicate_queue.wishes))
+            self.store_pool.report(list(self.replicate_queue.pinned))
             self.replicate_queue.survey(list(self._node.store.leaders()))
         elif self._report_due:
-            self.store_pool.report(list(self.replicate_queue.wishes))
+            self.store_pool.report(list(self.replicate_queue.pinned))
         self._report_due = False
 
     def on_time(self) -> None:
@@ -87,7 +87,7 @@ class Placement:
             for silent in self.store_pool.on_time():
                 self.sender.on_peer_down(silent)
 
-    def look_at(self, leaders: list[Replica]) -> None:
+    def run_queues(self, leaders: list[Replica]) -> None:
         """Run the queues over the ranges led here. Called after `on_time`, unless `scan_backoff` skips the round."""
         if not self._is_on():
             return
@@ -110,24 +110,29 @@ class Placement:
         held = [held_of(slot.replica) for slot in self._node.store.slots.values()]
         return Inventory(self._node.node, held, list(self._work()))
 
-    def _work(self) -> Iterator[Work]:
+    def _work(self) -> Iterator[RangeOperation]:
         for range_id, replica in self.replicate_queue.changing.items():
             learning = [f"node {node_of(learner)} catches up" for learner in replica.raft.config.learners]
-            yield Work("replicate", range_id, True, ", ".join(learning) or "the voters change")
+            yield RangeOperation("replicate", range_id, True, ", ".join(learning) or "the voters change")
         for replica, change in self.replicate_queue.queue:
-            yield Work(
+            yield RangeOperation(
                 "replicate", replica.range_id, False, f"{describe(change)} ({change.reason.name.lower()})"
             )
         for key in filter(None, (self.sender.under_way, *self.sender.waiting)):
-            yield Work("snapshot", key[0], key == self.sender.under_way, f"to node {node_of(key[1])}")
+            yield RangeOperation(
+                "snapshot", key[0], key == self.sender.under_way, f"to node {node_of(key[1])}"
+            )
         if (arrival := self.receiver.arrival) is not None:
             arrived = f"{arrival.incoming.size_bytes} bytes from node {node_of(arrival.head.message.sender)}"
-            yield Work("snapshot", arrival.head.range_id, arrival.stream is not None, arrived)
+            yield RangeOperation("snapshot", arrival.head.range_id, arrival.stream is not None, arrived)
         yield from (
-            Work("split", range_id, True, reason) for range_id, reason in self.load_splitter.cutting.items()
+            RangeOperation("split", range_id, True, reason)
+            for range_id, reason in self.load_splitter.cutting.items()
         )
-        yield from (Work("merge", range_id, True) for range_id in sorted(self.merger.merging))
-        yield from (Work("consistency", range_id, True) for range_id in sorted(self.consistency.checking))
+        yield from (RangeOperation("merge", range_id, True) for range_id in sorted(self.merger.merging))
+        yield from (
+            RangeOperation("consistency", range_id, True) for range_id in sorted(self.consistency.checking)
+        )
 
     def metrics(self) -> dict[str, float]:
         """Figures for /metrics."""

@@ -30,13 +30,13 @@ from txndb.ranges.replica import Replica
 
 CHANGES_MAX: Final = 2
 """The most concurrent changes, so that a slow one does not delay a repair. At most one of them is for balance."""
-LEARNER_PATIENCE_US: Final = 8_000_000
+LEARNER_TIMEOUT_US: Final = 8_000_000
 """How long a learner's node may be silent. Its snapshot can resume afterwards."""
 BALANCE_EVERY_US: Final = 900_000
 """The pause between changes for balance, so that the reports reflect one before the next is chosen."""
 SEQUENCES_SPARED: Final = 1_000
 """The last replica ids of a range are reserved for changes that are necessary."""
-SHUNNED_US: Final = 250_000
+FAILURE_BACKOFF_US: Final = 250_000
 DOUBLINGS_MAX: Final = 14
 """Each learner uses up an id. So a node that keeps failing as a learner, perhaps because the copy fills its disk, is
 skipped with exponential backoff: for up to about an hour, or until it is restarted."""
@@ -51,7 +51,7 @@ class ReplicateQueue:
         self.changing: dict[RangeId, Replica] = {}
         self.queue: list[tuple[Replica, ReplicaChange]] = []
         """The changes that were due at the last scan and had to wait, in order."""
-        self.wishes: dict[RangeId, tuple[NodeId, ...]] = {}
+        self.pinned: dict[RangeId, tuple[NodeId, ...]] = {}
         """The nodes on which some ranges must be placed, regardless of balance."""
         self.changed_count = 0
         self._ended_us = 0
@@ -62,7 +62,7 @@ class ReplicateQueue:
         """Scan all ranges, and start the most urgent changes."""
         views = self._store_pool.views()
         for process, (_, until_us) in self._failures.items():
-            if until_us > self._node.body.time.monotonic_us() and process == self._process(process[0]):
+            if until_us > self._node.env.time.monotonic_us() and process == self._process(process[0]):
                 views[process[0]].takes = False
         alike: dict[tuple[tuple[NodeId, ...], Zone], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
@@ -80,7 +80,7 @@ class ReplicateQueue:
                 alike[kind] = self._choose(
                     here, views, [one for one in views.values() if one.node not in nodes]
                 )
-            if change := self._wished(here, views, alike[kind]):
+            if change := self._pinned_change(here, views, alike[kind]):
                 due.append((_urgency(here, change, views), replica, change))
         self.queue = []
         for _, replica, change in sorted(due, key=lambda each: each[0]):
@@ -97,13 +97,13 @@ class ReplicateQueue:
         voters = sorted(views_of(here.nodes(), views), key=lambda one: one.node == self._node.node)
         return choose_change(voters, others, policy.zone_at(here.start), balance=policy.settings.rebalance)
 
-    def _wished(
+    def _pinned_change(
         self, here: RangeDescriptor, views: dict[NodeId, NodeView], chosen: ReplicaChange | None
     ) -> ReplicaChange | None:
-        wish = self.wishes.get(here.range_id)
-        if wish is None or (chosen is not None and chosen.reason <= Reason.DECOMMISSION):
+        pin = self.pinned.get(here.range_id)
+        if pin is None or (chosen is not None and chosen.reason <= Reason.DECOMMISSION):
             return chosen
-        return change_towards(views_of(here.nodes(), views), views_of(wish, views), self._node.node)
+        return change_towards(views_of(here.nodes(), views), views_of(pin, views), self._node.node)
 
     def _may_begin(self, replica: Replica, change: ReplicaChange, views: dict[NodeId, NodeView]) -> bool:
         holder = replica.leaseholder
@@ -119,10 +119,10 @@ class ReplicateQueue:
             or holder.has_long_transaction()
         ):
             return False
-        rested = self._node.body.time.monotonic_us() - self._ended_us > BALANCE_EVERY_US
+        rested = self._node.env.time.monotonic_us() - self._ended_us > BALANCE_EVERY_US
         # Balance would pull apart what a merge brings together.
         return change.reason is Reason.MERGE or (
-            rested and not self.wishes and not self._store_pool.aligned_by_others()
+            rested and not self.pinned and not self._store_pool.aligned_by_others()
         )
 
     def _begin(self, replica: Replica, change: ReplicaChange) -> None:
@@ -136,7 +136,7 @@ class ReplicateQueue:
         else:
             self._exchange(replica, change, ())
 
-    def go_on(self) -> bool:
+    def advance(self) -> bool:
         """Take the next step of each change in progress, and return whether one has ended."""
         count = len(self.changing)
         for range_id, replica in list(self.changing.items()):
@@ -145,7 +145,7 @@ class ReplicateQueue:
                 continue
             if holder is None or not raft.config.learners:
                 del self.changing[range_id]
-                self._ended_us = self._node.body.time.monotonic_us()
+                self._ended_us = self._node.env.time.monotonic_us()
             elif holder.may_change():
                 self._promote(replica, holder.state.descriptor, raft.config.learners[0])
         return len(self.changing) < count
@@ -153,12 +153,12 @@ class ReplicateQueue:
     def _promote(self, replica: Replica, here: RangeDescriptor, learner: ReplicaId) -> None:
         views = self._store_pool.views()
         (view,) = views_of([node_of(learner)], views)
-        if not view.live and not view.dead and self._store_pool.silent_us(view.node) < LEARNER_PATIENCE_US:
+        if not view.live and not view.dead and self._store_pool.silent_us(view.node) < LEARNER_TIMEOUT_US:
             return
-        change = self._wished(here, views, self._choose(here, views, [view]))
+        change = self._pinned_change(here, views, self._choose(here, views, [view]))
         if change is None or change.add != view.node:
             if self._propose(replica, Config(here.config.voters)) and view.live and not view.takes:
-                self._shun(self._process(view.node))
+                self._back_off(self._process(view.node))
         elif replica.raft.may_promote(learner):
             self._failures.pop(self._process(view.node), None)
             self._exchange(replica, change, (learner,))
@@ -166,16 +166,16 @@ class ReplicateQueue:
     def _process(self, node: NodeId) -> tuple[NodeId, int]:
         return node, next((one.incarnation for one in self._node.all_members() if one.node == node), 0)
 
-    def _shun(self, process: tuple[NodeId, int]) -> None:
+    def _back_off(self, process: tuple[NodeId, int]) -> None:
         count = min(self._failures.get(process, (0, 0))[0] + 1, DOUBLINGS_MAX)
-        self._failures[process] = count, self._node.body.time.monotonic_us() + (SHUNNED_US << count)
+        self._failures[process] = count, self._node.env.time.monotonic_us() + (FAILURE_BACKOFF_US << count)
 
     def _exchange(self, replica: Replica, change: ReplicaChange, added: tuple[ReplicaId, ...]) -> None:
         old = replica.raft.config.voters
         new = tuple(sorted([*added, *(voter for voter in old if node_of(voter) != change.remove)]))
         if self._propose(replica, Config(new, old)):
             self.changed_count += 1
-            self._node.body.event(
+            self._node.env.event(
                 f"range {replica.range_id}: {describe(change)} ({change.reason.name.lower()})"
             )
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from txndb.cluster.placement.allocator import NodeView
 from txndb.cluster.placement.keeper import PolicyKeeper
-from txndb.cluster.policy import Stage
+from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
 from txndb.ids import NodeId, RangeId
@@ -32,7 +32,7 @@ class StorePool:
         self._silent_us: dict[NodeId, int] = {}
         self._heard: set[NodeId] = set()
         """The members that have reported since the last round."""
-        self._turn_us = node.body.time.monotonic_us()
+        self._turn_us = node.env.time.monotonic_us()
         self._dead: dict[NodeId, list[NodeId]] = {}
         """The dead nodes, each with the members that judged it dead, so that a joining replacement does not reopen the
         vote."""
@@ -54,7 +54,7 @@ class StorePool:
 
     def on_time(self) -> list[NodeId]:
         """Return the members that have just fallen silent. Called about once a second."""
-        node, now_us = self._node, self._node.body.time.monotonic_us()
+        node, now_us = self._node, self._node.env.time.monotonic_us()
         passed_us, self._turn_us = min(now_us - self._turn_us, TURN_US_MAX), now_us
         others = [member.node for member in node.all_members() if member.node != node.node]
         self._silent_us = {
@@ -68,10 +68,10 @@ class StorePool:
         dead = {
             one: self._judges(one)
             for one in others
-            if self.is_dead(one) and node.policy.stage(one) < Stage.STOPPING
+            if self.is_dead(one) and node.policy.stage(one) < DecommissionStage.STOPPING
         }
         for one in sorted(dead.keys() - self._dead):
-            node.body.event(
+            node.env.event(
                 f"node {one} counts as dead: its replicas are replaced where another node can take them"
             )
         self._dead = dead
@@ -122,7 +122,7 @@ class StorePool:
     def _judges(self, member: NodeId) -> list[NodeId]:
         node = self._node
         return self._dead.get(member) or [
-            one.node for one in node.all_members() if node.policy.stage(one.node) < Stage.STOPPING
+            one.node for one in node.all_members() if node.policy.stage(one.node) < DecommissionStage.STOPPING
         ]
 
     def aligned_by_others(self) -> set[RangeId]:
@@ -143,7 +143,7 @@ class StorePool:
         view = NodeView(
             one, tuple(filter(None, member.locality.split(","))), self.is_live(one), self.is_dead(one)
         )
-        view.leaving = policy.stage(one) is not Stage.ACTIVE
+        view.leaving = policy.stage(one) is not DecommissionStage.ACTIVE
         if (report := self.reports.get(one)) is not None:
             drained = policy.drained.get(one) == member.incarnation
             view.takes = view.live and report.able and not (view.leaving or view.dead or drained)

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from txndb.cluster.placement.allocator import NodeView, views_of
-from txndb.cluster.placement.inventory import Held, Inventory, collect_inventories, ranges_of
+from txndb.cluster.placement.inventory import Inventory, ReplicaReport, collect_inventories, ranges_of
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.values import ZONE_OPTIONS
-from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.ids import NodeId, RangeId, ReplicaId, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
@@ -71,16 +71,18 @@ class InternalTables:
             for name, fetch in made.items()
         ]
 
-    async def _stock(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, Held]]:
+    async def _collect(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, ReplicaReport]]:
         """Return the inventories, the ranges, and the latest leader of each range."""
-        stock = await collect_inventories(self._node)
-        ranges = ranges_of(stock, self._node.sender.cache.descriptors())
-        leaders = sorted((one for part in stock for one in part.held if one.leads), key=lambda one: one.term)
+        collect = await collect_inventories(self._node)
+        ranges = ranges_of(collect, self._node.sender.cache.descriptors())
+        leaders = sorted(
+            (one for part in collect for one in part.held if one.leads), key=lambda one: one.term
+        )
         present = {one.range_id for one in ranges}
-        return stock, ranges, {one.range_id: one for one in leaders if one.range_id in present}
+        return collect, ranges, {one.range_id: one for one in leaders if one.range_id in present}
 
     async def _nodes(self, catalog: Catalog) -> Rows:
-        _, ranges, leaders = await self._stock()
+        _, ranges, leaders = await self._collect()
         replicas = Counter(node_of(member) for one in ranges for member in one.config.members)
         leases = Counter(node_of(one.replica) for one in leaders.values())
         members, policy = {member.node: member for member in self._node.all_members()}, self._node.policy
@@ -88,7 +90,9 @@ class InternalTables:
         for one, view in sorted(self._store_pool.views().items()):
             member, stage = members.get(one), policy.stage(one)
             drained = (
-                member is not None and policy.drained.get(one) == member.incarnation and stage is Stage.ACTIVE
+                member is not None
+                and policy.drained.get(one) == member.incarnation
+                and stage is DecommissionStage.ACTIVE
             )
             where = (member.address, member.locality) if member else (None, None)
             state = (_liveness(view), "drained" if drained else stage.name.lower())
@@ -106,7 +110,7 @@ class InternalTables:
         return rows
 
     async def _ranges(self, catalog: Catalog) -> Rows:
-        _, ranges, leaders = await self._stock()
+        _, ranges, leaders = await self._collect()
         views, rows = self._store_pool.views(), Rows()
         for one in ranges:
             leader, shape = leaders.get(one.range_id), shape_of(one, NodeId(0), self._node.policy, views)
@@ -118,12 +122,12 @@ class InternalTables:
                 shape.learning,
                 shape.missing,
             )
-            rows.append((*what, *who, leader and leader.size_bytes, one.loose))
+            rows.append((*what, *who, leader and leader.size_bytes, one.mergeable))
         return rows
 
     async def _replicas(self, catalog: Catalog) -> Rows:
-        stock, ranges, _ = await self._stock()
-        held = {(one.range_id, one.replica): one for part in stock for one in part.held}
+        collect, ranges, _ = await self._collect()
+        held = {(one.range_id, one.replica): one for part in collect for one in part.held}
         views, rows = self._store_pool.views(), Rows()
         for one in ranges:
             for member in one.config.members:
@@ -144,14 +148,14 @@ class InternalTables:
         return rows
 
     async def _leases(self, catalog: Catalog) -> Rows:
-        leaders = sorted((await self._stock())[2].items())
+        leaders = sorted((await self._collect())[2].items())
         return [(range_id, node_of(one.replica), one.term, one.load, one.asleep) for range_id, one in leaders]
 
     async def _queues(self, catalog: Catalog) -> Rows:
-        stock = await collect_inventories(self._node)
+        collect = await collect_inventories(self._node)
         return [
             (part.node, one.queue, one.range_id, one.running, one.detail)
-            for part in stock
+            for part in collect
             for one in part.work
         ]
 

@@ -71,7 +71,7 @@ def _read_switch(text: str) -> bool:
     return bool(("off", "on", "false", "true", "no", "yes", "0", "1").index(text.lower()) % 2)
 
 
-def _read_demands(text: str) -> LocalityConstraints:
+def _read_locality_constraints(text: str) -> LocalityConstraints:
     found = tuple(part.strip().strip('"') for part in text.split(",")) if text.strip() else ()
     if not all(map(_DEMAND.fullmatch, found)):
         raise ValueError(text)
@@ -84,13 +84,14 @@ def _inside(text: str) -> str:
 
 def _read_constraints(text: str) -> tuple[tuple[LocalityConstraints, int], ...]:
     if text[:1] + text[-1:] != "{}":
-        demands = _read_demands(_inside(text))
+        demands = _read_locality_constraints(_inside(text))
         return ((demands, 0),) if demands else ()
     *parts, rest = re.split(r":\s*([1-9])\s*(?:,|$)", text[1:-1])
     if rest.strip():
         raise ValueError(text)
     return tuple(
-        (_read_demands(what), int(count)) for what, count in zip(parts[::2], parts[1::2], strict=True)
+        (_read_locality_constraints(what), int(count))
+        for what, count in zip(parts[::2], parts[1::2], strict=True)
     )
 
 
@@ -101,7 +102,9 @@ def _show_constraints(constraints: tuple[tuple[LocalityConstraints, int], ...]) 
 
 
 def _read_preferences(text: str) -> tuple[LocalityConstraints, ...]:
-    return tuple(filter(None, map(_read_demands, re.split(r"\]\s*,\s*\[", _inside(_inside(text))))))
+    return tuple(
+        filter(None, map(_read_locality_constraints, re.split(r"\]\s*,\s*\[", _inside(_inside(text)))))
+    )
 
 
 def _show_list(parts: tuple[str, ...]) -> str:

@@ -62,7 +62,7 @@ class Consistency:
         self._node = node
         self._sums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
         """The latest checksum of each range, with its index."""
-        self._began_us = node.body.time.monotonic_us()
+        self._began_us = node.env.time.monotonic_us()
         self._last = RangeId(0)
         self.checking: set[RangeId] = set()
         self.checked_count = self.differing_count = self.quarantined_count = 0
@@ -71,11 +71,11 @@ class Consistency:
     def on_time(self, leaders: list[Replica]) -> None:
         """Start the next check when it is due. Checks are spread over the interval."""
         node = self._node
-        every_us, now_us = node.policy.settings.consistency_check_interval, node.body.time.monotonic_us()
+        every_us, now_us = node.policy.settings.consistency_check_interval, node.env.time.monotonic_us()
         if not every_us or self.checking or (now_us - self._began_us) * len(leaders) < every_us:
             return
         # Start at a random range: otherwise a node that restarts often would never reach the last one.
-        last = self._last or leaders[node.body.rand.randrange(len(leaders))].range_id
+        last = self._last or leaders[node.env.rand.randrange(len(leaders))].range_id
         replica = next((one for one in leaders if one.range_id > last), leaders[0])
         self._began_us, self._last = now_us, replica.range_id
         holder = replica.leaseholder
@@ -122,7 +122,7 @@ class Consistency:
         agreed = next(filter(is_agreed, sums.values()), b"")
         said = ", ".join(f"node {node_of(one)} has {found.hex()[:12]}" for one, found in sums.items())
         verdict = "" if agreed else "; no quorum agrees, so none is rebuilt"
-        self._node.body.event(f"the replicas of range {range_id} differ at index {index}: {said}{verdict}")
+        self._node.env.event(f"the replicas of range {range_id} differ at index {index}: {said}{verdict}")
         for one, found in sums.items():
             if agreed and found != agreed:
                 await self._ask(Comparison(range_id, one, index, agreed))
@@ -140,10 +140,10 @@ class Consistency:
             return b""
         if task is None or not task.done() or task.cancelled() or slot.replica.state is None:
             return b""
-        if asked.agreed not in (b"", task.result()) and self._node.store.hollow(slot):
+        if asked.agreed not in (b"", task.result()) and self._node.store.uninitialize(slot):
             del self._sums[asked.range_id]
             self.quarantined_count += 1
-            self._node.body.event(
+            self._node.env.event(
                 f"range {asked.range_id}: this replica differs; it is quarantined and rebuilt"
             )
             await self._node.store.sync()

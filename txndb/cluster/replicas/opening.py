@@ -13,7 +13,7 @@ from txndb.storage.raftlog import AppliedState, DeleteData, Options, RaftLog, ap
 
 
 def open_log(
-    body: Environment,
+    env: Environment,
     store_id: bytes,
     *,
     create: bool,
@@ -26,10 +26,10 @@ def open_log(
     """
 
     def rand_bytes(count: int) -> bytes:
-        return bytes(body.rand.randrange(256) for _ in range(count))
+        return bytes(env.rand.randrange(256) for _ in range(count))
 
     options = Options(segment_bytes=segment_bytes, reserve_bytes=reserve_bytes)
-    return RaftLog.open(body.log_disk, store_id, create=create, rand_bytes=rand_bytes, options=options)
+    return RaftLog.open(env.log_disk, store_id, create=create, rand_bytes=rand_bytes, options=options)
 
 
 def reconcile_store(engine: Engine, log: RaftLog) -> None:
@@ -37,7 +37,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 
     Raises `CorruptionError` when they contradict each other.
     """
-    hollow = _reconcile_markers(engine, log)
+    uninitialized = _reconcile_markers(engine, log)
     applied: dict[int, AppliedState] = {}
     start, end = keys.range_ids_span()
     for key, value in engine.iterate(start, end):
@@ -49,7 +49,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
             raise CorruptionError(f"the engine holds range {range_id} without its replica id")
         state = read_applied(value)
         applied[range_id] = AppliedState(int.from_bytes(replica, "big"), state.index, state.term)
-    actions = reconcile(log, applied, hollow)
+    actions = reconcile(log, applied, uninitialized)
     for action in actions:
         if isinstance(action, DeleteData):
             batch = WriteBatch()
@@ -60,23 +60,23 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 
 def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
     """Delete partial snapshots and the logs of ranges that were merged away. Returns the uninitialized ranges."""
-    hollow: set[int] = set()
+    uninitialized: set[int] = set()
     known, batch = dict(log.replicas()), WriteBatch()
     for key, _ in engine.iterate(*keys.range_ids_span()):
         range_id = keys.decode_range_id(key)[0]
         if key != keys.marker_key(range_id) or (absence := read_marker(engine, range_id)) is None:
             continue
         delete_state(batch, engine, range_id)
-        if known.get(range_id) != absence.replica_id and not absence.swallowed:
+        if known.get(range_id) != absence.replica_id and not absence.merged_away:
             batch.delete(key)
-        elif absence.swallowed:
+        elif absence.merged_away:
             if log.tombstone_of(range_id) >= absence.replica_id:
                 batch.delete(key)
             log.bury(range_id, absence.replica_id)
         elif log.replica(range_id, absence.replica_id).truncation_known:
-            hollow.add(range_id)
+            uninitialized.add(range_id)
         else:
             batch.delete(key)  # it never had a state, like any replica that a message created
     if batch.ops:
         engine.write(batch)
-    return hollow
+    return uninitialized

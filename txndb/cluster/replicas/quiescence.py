@@ -22,6 +22,6 @@ class ScanBackoff:
         self._skipped = self._skipped + 1 if skip else 0
         return skip
 
-    def rouse(self) -> None:
+    def reset(self) -> None:
         """Make sure that the next scan runs."""
         self._skipped = SKIPPED_MAX

@@ -22,13 +22,13 @@ from txndb.versions import Since
 GATHERED_BYTES_MAX = 1024 * 1024
 SYNC_CHUNKS: Final = 16
 """The engine is synced in its worker after this many chunks. Otherwise one large sync would block the loop."""
-PATIENCE_US: Final = 6_000_000
+IDLE_US: Final = 6_000_000
 """A snapshot that has been idle this long gives way to any other."""
-KEPT_US: Final = 60_000_000
+PARTIAL_TTL_US: Final = 60_000_000
 REFUSED: Final = b"refused"
 
 
-class Arrival:
+class SnapshotTransfer:
     """A snapshot that a replica is receiving."""
 
     def __init__(self, slot: Slot, head: SnapshotHeader, incoming: IncomingSnapshot) -> None:
@@ -46,7 +46,7 @@ class SnapshotReceiver:
     def __init__(self, node: HoldingNode, replica_gc: ReplicaGC) -> None:
         self._node = node
         self._replica_gc = replica_gc
-        self.arrival: Arrival | None = None
+        self.arrival: SnapshotTransfer | None = None
         node.questions.answer(POSITION, SnapshotHeader, self._position)
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
@@ -75,11 +75,11 @@ class SnapshotReceiver:
 
     def on_time(self) -> None:
         """Called about once a second."""
-        if self.arrival is not None and self._now_us() - self.arrival.heard_us > KEPT_US:
+        if self.arrival is not None and self._now_us() - self.arrival.heard_us > PARTIAL_TTL_US:
             self._give_up()
 
     def _now_us(self) -> int:
-        return self._node.body.time.monotonic_us()
+        return self._node.env.time.monotonic_us()
 
     async def _position(self, head: SnapshotHeader) -> int:
         arrival = self.arrival
@@ -88,13 +88,13 @@ class SnapshotReceiver:
         arrival.stream = None  # ignore whatever the old stream still delivers
         return arrival.incoming.chunk_count
 
-    def _resume(self, head: SnapshotHeader) -> Arrival | None:
+    def _resume(self, head: SnapshotHeader) -> SnapshotTransfer | None:
         arrival = self.arrival
         if arrival is None or arrival.head.view != head.view or arrival.slot.is_replaced:
             return None
         return arrival if arrival.incoming.chunk_count == head.first_chunk else None
 
-    async def _begin(self, head: SnapshotHeader, incoming: IncomingSnapshot) -> Arrival | None:
+    async def _begin(self, head: SnapshotHeader, incoming: IncomingSnapshot) -> SnapshotTransfer | None:
         store = self._node.store
         slot = store.slot_of(head.range_id, head.message.to)
         if slot is None or self._is_busy(head) or not self._give_up():
@@ -104,22 +104,18 @@ class SnapshotReceiver:
                 head.range_id, incoming, head.message
             )  # Raft reports its position to the leader
             return None
-        arrival = self.arrival = Arrival(slot, head, incoming)
-        await self._clear_the_way(arrival)
+        arrival = self.arrival = SnapshotTransfer(slot, head, incoming)
+        await self._clear_overlaps(arrival)
         return arrival if self.arrival is arrival and store.may_hold(slot, incoming.descriptor) else None
 
     def _is_busy(self, head: SnapshotHeader) -> bool:
         """Return whether another range's snapshot is arriving, or is worth waiting for."""
         other = self.arrival
-        if (
-            other is None
-            or other.head.range_id == head.range_id
-            or self._now_us() - other.heard_us > PATIENCE_US
-        ):
+        if other is None or other.head.range_id == head.range_id or self._now_us() - other.heard_us > IDLE_US:
             return False
         return other.stream is not None or other.incoming.in_place
 
-    async def _clear_the_way(self, arrival: Arrival) -> None:
+    async def _clear_overlaps(self, arrival: SnapshotTransfer) -> None:
         """Deal with overlapping replicas. One that was merged into this range is destroyed along with the state that
         needed it (G14). Any other is passed to replica GC."""
         store, slot, coming = self._node.store, arrival.slot, arrival.incoming.descriptor
@@ -127,23 +123,27 @@ class SnapshotReceiver:
             state = other.replica.state
             if other is slot or state is None or not coming.overlaps(state.descriptor):
                 continue
-            keeper = self._replica_gc.kept_for(state)
+            keeper = self._replica_gc.pending_merge_of(state)
             if not coming.has_merged(state.descriptor) or keeper not in (None, slot):
                 self._replica_gc.suspect(state.range_id)
-            elif keeper is None or (slot.replica.raft.needs(arrival.head.message) and store.hollow(slot)):
+            elif keeper is None or (
+                slot.replica.raft.needs(arrival.head.message) and store.uninitialize(slot)
+            ):
                 if ending := store.destroy(other):
                     await asyncio.shield(ending)
 
-    async def _take(self, arrival: Arrival, chunk: bytes) -> bool:
+    async def _take(self, arrival: SnapshotTransfer, chunk: bytes) -> bool:
         """Store the next chunk. Returns False if the snapshot is abandoned."""
         store, slot, incoming = self._node.store, arrival.slot, arrival.incoming
         incoming.take(chunk)
         arrival.heard_us = self._now_us()
-        if not incoming.in_place and self._is_gathered(arrival):
+        if not incoming.in_place and self._stays_in_memory(arrival):
             return True
         wanted = not slot.gone and store.takes_entries and slot.replica.raft.needs(arrival.head.message)
         if wanted and not incoming.in_place:
-            wanted = store.may_hold(slot, incoming.descriptor) and store.hollow(slot, incoming.descriptor)
+            wanted = store.may_hold(slot, incoming.descriptor) and store.uninitialize(
+                slot, incoming.descriptor
+            )
         if not wanted:
             self._give_up()
             return False
@@ -156,7 +156,7 @@ class SnapshotReceiver:
             await store.sync()
         return True
 
-    def _is_gathered(self, arrival: Arrival) -> bool:
+    def _stays_in_memory(self, arrival: SnapshotTransfer) -> bool:
         """Return whether the snapshot stays in memory. Earlier releases cannot open a store with a partial snapshot. A
         frozen range is small, and its left neighbour may need its state at any moment."""
         state, incoming = arrival.slot.replica.state, arrival.incoming
@@ -176,5 +176,5 @@ class SnapshotReceiver:
                 return False
             self.arrival = arrival.stream = None
             if arrival.slot.partial is not None:
-                self._node.store.hollow(arrival.slot)
+                self._node.store.uninitialize(arrival.slot)
         return True

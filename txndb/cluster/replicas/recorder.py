@@ -39,12 +39,12 @@ class Recorder:
         response = replica.handle(request, handle)
         if response is None:
             self._open.setdefault(replica.range_id, {})[handle] = span
-            self.look_at(replica)
+            self.after_step(replica)
         else:
             self.end(span)
         return response
 
-    def look_at(self, replica: Replica) -> None:
+    def after_step(self, replica: Replica) -> None:
         """After a step of a replica, end the spans of requests that were answered or now wait for something else."""
         waiting = self._open.get(replica.range_id)
         if waiting:

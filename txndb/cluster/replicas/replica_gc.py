@@ -32,7 +32,7 @@ class ReplicaGC:
 
     def on_time(self) -> None:
         """Called about once a second."""
-        now_us = self._node.body.time.monotonic_us()
+        now_us = self._node.env.time.monotonic_us()
         for range_id, slot in self._node.store.slots.items():
             replica = slot.replica
             frozen = replica.state is not None and replica.state.freeze is not None
@@ -51,7 +51,7 @@ class ReplicaGC:
         self._suspects[range_id] = None
         self._ask_next()
 
-    def kept_for(self, state: RangeState) -> Slot | None:
+    def pending_merge_of(self, state: RangeState) -> Slot | None:
         """The left neighbour here that has yet to apply the merge of a frozen range, or its refusal."""
         if state.freeze is None:
             return None
@@ -80,7 +80,7 @@ class ReplicaGC:
         try:
             if await self._is_out(slot, known):
                 state = slot.replica.state
-                if state is None or self.kept_for(state) is None:
+                if state is None or self.pending_merge_of(state) is None:
                     self._node.store.destroy(slot)
         except TxndbError:
             slot.replica.wake()  # a quiescent replica would never be checked again

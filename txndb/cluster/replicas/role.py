@@ -8,7 +8,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
-from txndb.cluster.wire.questions import MemberCalls
+from txndb.cluster.wire.member_calls import MemberCalls
 from txndb.storage.engine import Engine
 from txndb.txn.gateway import Gateway
 
@@ -16,7 +16,7 @@ from txndb.txn.gateway import Gateway
 class HoldingNode(Gateway, Protocol):
     """A node that holds replicas."""
 
-    body: Environment
+    env: Environment
     options: NodeOptions
     engine: Engine
     questions: MemberCalls

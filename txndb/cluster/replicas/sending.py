@@ -79,24 +79,24 @@ class SnapshotSender:
 
     async def _send(self, replica: Replica, to: ReplicaId) -> int:
         """Send a snapshot and return its index, or 0 if the receiver did not accept it."""
-        body, outgoing = self._node.body, OutgoingSnapshot(self._node.engine, replica, to)
+        env, outgoing = self._node.env, OutgoingSnapshot(self._node.engine, replica, to)
         proposed, position = replica.proposed_bytes, 0
         while True:
             try:
                 async with asyncio.timeout(STALL_S) as self._bound:
                     chunks = self._paced(replica, outgoing, proposed)
-                    answer = await body.transport.send_snapshot(node_of(to), outgoing.header, chunks)
+                    answer = await env.transport.send_snapshot(node_of(to), outgoing.header, chunks)
                 return outgoing.index if answer == b"ok" else 0
             except (UnavailableError, ProtocolError, LimitError, TimeoutError) as error:
                 if not _is_due(replica, to):
                     return 0
-                body.event(
+                env.event(
                     f"snapshot of range {replica.range_id} to node {node_of(to)}: {str(error) or 'no answer'}"
                 )
             finally:
                 self._bound = None
             before, position = position, await self._position(replica, outgoing)
-            if position <= before or not outgoing.go_on_from(position):
+            if position <= before or not outgoing.resume_from(position):
                 return 0
             self.resumed_count += 1
 

@@ -26,7 +26,7 @@ from txndb.ranges.state import read_applied, read_settings
 from txndb.storage.engine import Engine
 
 CHUNK_BYTES = 256 * 1024
-CHUNKS_KEPT = 16
+RESEND_CHUNKS_MAX = 16
 """How many of the last chunks can be resent. This is more than any transport has in flight."""
 POSITION = "snapshot position"
 """The subject of the request for how many chunks of a view have arrived."""
@@ -69,15 +69,15 @@ class OutgoingSnapshot:
         )
         self.head = SnapshotHeader(replica.range_id, message, settings, applied)
         self._unread = _in_chunks(chain(*[engine.iterate(start, end) for start, end in state.spans()]))
-        self._kept: deque[bytes] = deque(maxlen=CHUNKS_KEPT)
+        self._resendable: deque[bytes] = deque(maxlen=RESEND_CHUNKS_MAX)
         self.read_count = 0
-        self.go_on_from(0)
+        self.resume_from(0)
 
-    def go_on_from(self, position: int) -> bool:
+    def resume_from(self, position: int) -> bool:
         """Reset `header` and `chunks` to a stream that starts at this chunk. Returns False if it is no longer held."""
-        if not 0 <= self.read_count - position <= len(self._kept):
+        if not 0 <= self.read_count - position <= len(self._resendable):
             return False
-        self._again = list(self._kept)[len(self._kept) - (self.read_count - position) :]
+        self._again = list(self._resendable)[len(self._resendable) - (self.read_count - position) :]
         self._chain = Chain()
         self.header = self._chain.seal(_encode(msgspec.structs.replace(self.head, first_chunk=position)))
         return True
@@ -87,7 +87,7 @@ class OutgoingSnapshot:
         for chunk in self._again:
             yield self._chain.seal(chunk)
         for chunk in self._unread:
-            self._kept.append(chunk)
+            self._resendable.append(chunk)
             self.read_count += 1
             yield self._chain.seal(chunk)
 

@@ -58,18 +58,18 @@ from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import (
-    Answer,
     Collected,
     ComputeChecksum,
+    DescriptorChanged,
     Handle,
     Handover,
-    Lost,
     MergeApplied,
     NeedsSnapshot,
+    NotifyWounded,
     RaftReady,
-    Redescribed,
-    Serves,
+    SendResponse,
     SplitApplied,
+    StartedServing,
     WakeIn,
 )
 from txndb.ranges.replica import NodeResources, Replica, brings_data
@@ -77,7 +77,7 @@ from txndb.ranges.state import (
     RAFT_INITIAL_INDEX,
     RAFT_INITIAL_TERM,
     Effect,
-    Prepared,
+    PreparedAttempt,
     RangeState,
     UninitializedMarker,
     delete_records,
@@ -175,7 +175,7 @@ class Slot:
         return [one for one in held if isinstance(one, RangeDescriptor)]
 
 
-def _bring_data(entries: Iterable[Entry]) -> bool:
+def _any_brings_data(entries: Iterable[Entry]) -> bool:
     return any(e.kind == KIND_NORMAL and e.data and brings_data(decode_command(e.data)) for e in entries)
 
 
@@ -184,7 +184,7 @@ class Store:
 
     def __init__(
         self,
-        body: Environment,
+        env: Environment,
         owner: StoreNode,
         engine: Engine,
         log: RaftLog,
@@ -194,10 +194,10 @@ class Store:
         raft_options: RaftOptions = RaftOptions(),
         new_replica: Callable[..., Replica] = Replica,
     ) -> None:
-        self.body = body
+        self.env = env
         self.engine = engine
         self.log = log
-        log.on_read_failure = body.fatal
+        log.on_read_failure = env.fatal
         self.clock = clock
         self.node = node
         self.slots: dict[RangeId, Slot] = {}
@@ -213,7 +213,7 @@ class Store:
         self._pump_due = False
         self._flushing = False
         self._flush_waiters: list[asyncio.Future[None]] = []
-        self._births: dict[RangeId, RangeDescriptor] = {}
+        self._unsynced_halves: dict[RangeId, RangeDescriptor] = {}
         """Right halves whose state is in the engine, not yet synced."""
         self._ending: dict[RangeId, list[RangeDescriptor]] = {}
         """Replicas that are being destroyed, with the keys they still claim."""
@@ -226,7 +226,7 @@ class Store:
         self.flush_count = 0
         self.applied_count = 0
         self.elections_won = self.leases_lost = 0
-        self.free_bytes = body.log_disk.free_bytes()
+        self.free_bytes = env.log_disk.free_bytes()
         self.recorder: Recorder | None = None
 
     @property
@@ -262,15 +262,15 @@ class Store:
         try:
             self.engine.write(batch)
         except (OSError, TxndbError) as error:
-            self.body.fatal(error)
+            self.env.fatal(error)
             raise
 
     async def sync(self) -> None:
         """Make the engine durable. A failure ends this node, as in `write`."""
         try:
-            await self.body.engine_io.run(self.engine.sync)
+            await self.env.engine_io.run(self.engine.sync)
         except (OSError, TxndbError) as error:
-            self.body.fatal(error)
+            self.env.fatal(error)
             raise
 
     # -- opening -------------------------------------------------------------------------------------------
@@ -316,9 +316,9 @@ class Store:
             config,
             applied,
             self.clock.source.monotonic_us(),
-            self.body.rand.randrange,
+            self.env.rand.randrange,
             newborn=newborn,
-            hollow=state is None and log.truncation_known,
+            uninitialized=state is None and log.truncation_known,
         )
         replica = self._new_replica(self._room, range_id, replica_id, raft, state, self.clock, self._compile)
         slot = Slot(replica, log)
@@ -344,7 +344,7 @@ class Store:
             if replica.out:
                 self._carry_out(slot)
 
-    def drop_dead(self, replica: Replica, attempt: AttemptId) -> Prepared | None:
+    def drop_dead(self, replica: Replica, attempt: AttemptId) -> PreparedAttempt | None:
         """Drop an attempt whose gateway forgot it or is dead (K5). Returns its prepare record, if any, to recover."""
         if replica.leaseholder is None:
             return None
@@ -363,7 +363,7 @@ class Store:
         slot = self.slot_of(envelope.range_id, message.to)
         if slot is None or isinstance(message, SnapshotMessage):
             return  # snapshots are stepped by `on_snapshot`, when their data has arrived
-        if not self._takes_data and isinstance(message, Append) and _bring_data(message.entries):
+        if not self._takes_data and isinstance(message, Append) and _any_brings_data(message.entries):
             return
         slot.replica.step(message)
         self._carry_out(slot)
@@ -373,7 +373,7 @@ class Store:
         slot = self.slots.get(range_id)
         if slot is not None and slot.replica.replica_id == to:
             return slot
-        if node_of(to) != self.node or range_id in self._births or range_id in self._ending:
+        if node_of(to) != self.node or range_id in self._unsynced_halves or range_id in self._ending:
             return None
         if slot is None:
             return self._open_replica(range_id, to, None) if self.log.tombstone_of(range_id) < to else None
@@ -391,7 +391,7 @@ class Store:
 
     def _carry_out(self, slot: Slot) -> None:
         if self.recorder is not None:
-            self.recorder.look_at(slot.replica)
+            self.recorder.after_step(slot.replica)
         out = slot.replica.out
         while out:
             outputs = out[:]
@@ -399,7 +399,7 @@ class Store:
             for output in outputs:
                 _CARRIED_OUT[type(output)](self, slot, output)
 
-    def _answer(self, slot: Slot, output: Answer) -> None:
+    def _answer(self, slot: Slot, output: SendResponse) -> None:
         handle = output.handle
         if isinstance(handle, asyncio.Future):
             if not handle.done():
@@ -407,7 +407,7 @@ class Store:
         elif handle is not None:
             self._owner.answer_remote(handle, output.response)
 
-    def _tell_loser(self, slot: Slot, output: Lost) -> None:
+    def _notify_wounded(self, slot: Slot, output: NotifyWounded) -> None:
         self._owner.wound_notice(output.entry, output.why)
 
     def _wake_in(self, slot: Slot, output: WakeIn) -> None:
@@ -444,13 +444,13 @@ class Store:
             self._pump_due = True
             self._loop.call_soon(self._pump)
 
-    def _on_serving(self, slot: Slot, output: Serves) -> None:
+    def _on_serving(self, slot: Slot, output: StartedServing) -> None:
         self._owner.on_serving(slot.replica)
 
     def _on_collected(self, slot: Slot, output: Collected) -> None:
         self._owner.on_collected(slot.replica, output.effect)
 
-    def _on_descriptor(self, slot: Slot, output: Redescribed) -> None:
+    def _on_descriptor(self, slot: Slot, output: DescriptorChanged) -> None:
         self._owner.on_descriptor(output.descriptor)
         if output.descriptor.has_removed(slot.replica.replica_id):
             self.destroy(slot)
@@ -461,23 +461,23 @@ class Store:
     def _on_split_applied(self, slot: Slot, output: SplitApplied) -> None:
         """Start the right half of a split once the batch that created it is synced (P5)."""
         right, state = output.right, slot.replica.state
-        self._births[right.range_id] = right
+        self._unsynced_halves[right.range_id] = right
         if state is not None:
             self._owner.on_descriptor(state.descriptor)
         self._owner.on_descriptor(right)
-        self._owner.spawn(self._birth(right, output.handover), f"split r{right.range_id}")
+        self._owner.spawn(self._open_right_half(right, output.handover), f"split r{right.range_id}")
 
-    async def _birth(self, right: RangeDescriptor, handover: Handover | None) -> None:
+    async def _open_right_half(self, right: RangeDescriptor, handover: Handover | None) -> None:
         try:
-            await self._settle_birth()
+            await self._sync_right_half()
         except (OSError, TxndbError) as error:
-            self.body.fatal(error)
+            self.env.fatal(error)
             return
         old = self.slots.get(right.range_id)
         while old is not None and old.outstanding is not None and not old.gone:
             old.idle = self._loop.create_future()
             await old.idle
-        self._births.pop(right.range_id, None)
+        self._unsynced_halves.pop(right.range_id, None)
         if old is not None and old.replica.state is not None:
             raise InternalError(f"range {right.range_id} has state before its split")
         if self._is_obsolete_split(right, old):
@@ -495,7 +495,7 @@ class Store:
         slot = self._open_replica(right.range_id, state.replica_id, state)
         if handover is not None:
             slot.replica.handover = handover
-            self._owner.spawn(self._lead_first(slot), f"first leader of r{right.range_id}")
+            self._owner.spawn(self._campaign_right_half(slot), f"first leader of r{right.range_id}")
         self._owner.on_descriptor(right)
 
     def _is_obsolete_split(self, right: RangeDescriptor, old: Slot | None) -> bool:
@@ -503,9 +503,9 @@ class Store:
         mine = right.replica_on(self.node) or 0
         if right.range_id in self._ending or self.log.tombstone_of(right.range_id) >= mine:
             return True
-        return old is not None and (old.replica.replica_id != mine or old.replica.raft.hollow)
+        return old is not None and (old.replica.replica_id != mine or old.replica.raft.uninitialized)
 
-    async def _lead_first(self, slot: Slot) -> None:
+    async def _campaign_right_half(self, slot: Slot) -> None:
         """Campaign in a right half until it has a leader. A single campaign may reach the others before they have
         applied the split, and only a leader on this node inherits the locks (R1)."""
         for _ in range(ELECTION_MAX_US // HEARTBEAT_US):
@@ -516,17 +516,17 @@ class Store:
             self.mark(replica)
             await asyncio.sleep(HEARTBEAT_US / 1e6)
 
-    async def _settle_birth(self) -> None:
+    async def _sync_right_half(self) -> None:
         """Sync the batch that created a right half, before anything depends on it (P5)."""
-        await self.body.engine_io.run(self.engine.sync)
+        await self.env.engine_io.run(self.engine.sync)
 
     # -- ends ----------------------------------------------------------------------------------------------
 
-    def hollow(self, slot: Slot, partial: RangeDescriptor | None = None) -> bool:
+    def uninitialize(self, slot: Slot, partial: RangeDescriptor | None = None) -> bool:
         """Delete a replica's state but keep its log, until a snapshot fills it. `partial` describes a snapshot whose
         chunks follow. Returns False if that is not possible now."""
         replica = slot.replica
-        if slot.gone or slot.is_replaced or replica.range_id in self._births:
+        if slot.gone or slot.is_replaced or replica.range_id in self._unsynced_halves:
             return False
         former = self.last_descriptor_of(replica.range_id) or partial
         batch = WriteBatch()
@@ -536,12 +536,12 @@ class Store:
         put_marker(batch, replica.range_id, UninitializedMarker(replica.replica_id, partial, former=former))
         self.write(batch)
         slot.partial = partial
-        replica.lose_state()
+        replica.discard_state()
         self._carry_out(slot)
         return True
 
     def _on_needs_snapshot(self, slot: Slot, output: NeedsSnapshot) -> None:
-        self.hollow(slot)  # unless its snapshot is here already
+        self.uninitialize(slot)  # unless its snapshot is here already
 
     def destroy(self, slot: Slot) -> asyncio.Task[None] | None:
         """Destroy a replica that is known to be removed from its range (G5). Returns None if that is not possible
@@ -559,7 +559,7 @@ class Store:
         self._ending[replica.range_id] = claims
         slot.gone, slot.incoming, slot.installing, slot.partial = True, None, None, None
         self._settle(slot)
-        replica.lose_state()
+        replica.discard_state()
         self._carry_out(slot)
         task: asyncio.Task[None] = self._owner.spawn(self._bury(replica), f"end r{replica.range_id}")
         return task
@@ -586,7 +586,7 @@ class Store:
                 del self.awake[slot]
                 continue
             for silent in raft.silent(now_us):
-                raft.excuse(silent, now_us, self.body.transport.reachable_us(node_of(silent)))
+                raft.excuse(silent, now_us, self.env.transport.reachable_us(node_of(silent)))
             slot.replica.tick(now_us)
             if slot.replica.out:
                 self._carry_out(slot)
@@ -632,7 +632,7 @@ class Store:
         self.flush_count += 1
         if self.recorder is not None:
             self.recorder.on_flush([slot.replica.range_id for slot, _ in batch])
-        future = asyncio.ensure_future(self.body.log_io.run(pending.run))
+        future = asyncio.ensure_future(self.env.log_io.run(pending.run))
         future.add_done_callback(lambda done: self._on_flushed(done, pending, batch, waiters))
 
     def _on_flushed(
@@ -646,7 +646,7 @@ class Store:
         if self._closed or done.cancelled():
             return  # closing flushes once more, and raises the error there
         if error is not None:
-            self.body.fatal(error)  # a failed write or sync ends the process (P1)
+            self.env.fatal(error)  # a failed write or sync ends the process (P1)
             return
         self._flushing = False
         self.log.end_flush(pending)
@@ -687,7 +687,7 @@ class Store:
             try:
                 replica.apply(ready.committed)
             except (OSError, StoreError, CorruptionError) as error:
-                self.body.fatal(error)  # nothing may follow a step that failed half-way (P1)
+                self.env.fatal(error)  # nothing may follow a step that failed half-way (P1)
                 return
             self.applied_count += len(ready.committed)
             if replica.out:
@@ -747,10 +747,18 @@ class Store:
     def may_hold(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
         """Return whether a replica can accept a snapshot of these keys now (invariant 4). If snapshots of a left half
         from before its split and of its right half both arrive, the second must be sent again."""
-        if slot.gone or slot.is_replaced or descriptor.range_id in self._births or not self._takes_data:
+        if (
+            slot.gone
+            or slot.is_replaced
+            or descriptor.range_id in self._unsynced_halves
+            or not self._takes_data
+        ):
             return False
         claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
-        claims += [*self._births.values(), *(claim for held in self._ending.values() for claim in held)]
+        claims += [
+            *self._unsynced_halves.values(),
+            *(claim for held in self._ending.values() for claim in held),
+        ]
         return not any(descriptor.overlaps(claim) for claim in claims)
 
     async def _install(self, slot: Slot, ready: Ready) -> None:
@@ -811,12 +819,12 @@ class Store:
         if not grown and not self.engine.needs_flush():
             return
         try:
-            await self._settle_applied()
+            await self._sync_applied()
             if self.engine.needs_flush():
                 self.engine.sync()  # syncs the few writes since, with none between this and the flush (P3)
                 self.engine.flush_memtables()
         except (OSError, TxndbError) as error:
-            self.body.fatal(error)
+            self.env.fatal(error)
             return
         for slot, (index, term) in grown.items():
             state = slot.replica.state  # it may have been rebuilt meanwhile, from an earlier index
@@ -824,9 +832,9 @@ class Store:
                 slot.log.truncate(index, term)
         await self.flush()
 
-    async def _settle_applied(self) -> None:
+    async def _sync_applied(self) -> None:
         """Make the applied state durable in the engine before the logs are truncated below it (P3)."""
-        await self.body.engine_io.run(self.engine.sync)
+        await self.env.engine_io.run(self.engine.sync)
 
     def _truncation_point(self, slot: Slot) -> tuple[int, int] | None:
         replica = slot.replica
@@ -834,19 +842,19 @@ class Store:
         if state is None or slot.installing is not None:
             return None
         index, log, options = state.applied_index, slot.log, self._raft_options
-        if not self._is_worth_cutting(log, index):
+        if not self._is_worth_truncating(log, index):
             return None
         if replica.raft.role is Role.LEADER:
             kept = log.longest_tail(options.keep_bytes) - 1
             silent = max(kept, state.applied_index - options.keep_entries)
-            heard_us = self.body.time.monotonic_us() - HEARTBEAT_MISSED_US
+            heard_us = self.env.time.monotonic_us() - HEARTBEAT_MISSED_US
             for peer in replica.raft.status().peers:
                 # A follower is silent while it installs a snapshot.
                 answers = peer.active_us > heard_us or peer.state == "snapshot"
                 index = min(index, max(peer.match, kept if answers else silent))
-        return (index, log.term(index)) if self._is_worth_cutting(log, index) else None
+        return (index, log.term(index)) if self._is_worth_truncating(log, index) else None
 
-    def _is_worth_cutting(self, log: Any, index: int) -> bool:
+    def _is_worth_truncating(self, log: Any, index: int) -> bool:
         count: int = index - log.first_index()
         if count >= self._raft_options.truncate_entries_min:
             return True
@@ -859,7 +867,7 @@ class Store:
         if not self.is_stalled:
             return
         self.stalled_s += period_s
-        until_us = self.body.time.monotonic_us() + round(2e6 * period_s)
+        until_us = self.env.time.monotonic_us() + round(2e6 * period_s)
         for replica in self.leaders():
             if replica.leaseholder is not None:
                 replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
@@ -867,22 +875,22 @@ class Store:
     async def check_disk(self) -> None:
         """Check the free space. Proposals are refused before the reserve is used, and it is refilled later (P1)."""
         try:
-            await self.body.log_io.run(self.log.refill_reserve)
-            is_left, for_entries, self.free_bytes = await self.body.log_io.run(
+            await self.env.log_io.run(self.log.refill_reserve)
+            is_left, for_entries, self.free_bytes = await self.env.log_io.run(
                 lambda: (self.log.has_room(), self.log.can_grow(), self.log.disk.free_bytes())
             )
         except OSError as error:
-            self.body.fatal(error)
+            self.env.fatal(error)
             return
         room = self._room
         if (is_left, for_entries) != (room.is_left, room.for_entries):
             room.is_left, room.for_entries = is_left, for_entries
             if is_left:
-                self.body.event("disk: there is room again")
+                self.env.event("disk: there is room again")
             elif for_entries:
-                self.body.event("disk: nearly full; no new data is taken, and leases go to nodes with room")
+                self.env.event("disk: nearly full; no new data is taken, and leases go to nodes with room")
             else:
-                self.body.event("disk: full; this node's replicas fall behind until there is room")
+                self.env.event("disk: full; this node's replicas fall behind until there is room")
 
     def on_away(self, peer: NodeId) -> None:
         """Wake the replicas that an unreachable peer leads, so that they elect another leader."""
@@ -944,12 +952,12 @@ class Store:
 
 
 _CARRIED_OUT: Final[dict[type, Any]] = {
-    Answer: Store._answer,
-    Lost: Store._tell_loser,
+    SendResponse: Store._answer,
+    NotifyWounded: Store._notify_wounded,
     WakeIn: Store._wake_in,
     RaftReady: Store._mark,
-    Serves: Store._on_serving,
-    Redescribed: Store._on_descriptor,
+    StartedServing: Store._on_serving,
+    DescriptorChanged: Store._on_descriptor,
     SplitApplied: Store._on_split_applied,
     Collected: Store._on_collected,
     MergeApplied: Store._on_merge_applied,

@@ -64,7 +64,7 @@ class Chain:
         return body
 
 
-class Call(msgspec.Struct, frozen=True, array_like=True):
+class UnaryCall(msgspec.Struct, frozen=True, array_like=True):
     """One unary call."""
 
     method: str
@@ -81,15 +81,15 @@ class WireError(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_call = msgspec.msgpack.Decoder(Call).decode
+_decode_call = msgspec.msgpack.Decoder(UnaryCall).decode
 _decode_error = msgspec.msgpack.Decoder(WireError).decode
 
 
 def encode_call(method: str, payload: bytes) -> bytes:
-    return Chain().seal(_encode(Call(method, payload)))
+    return Chain().seal(_encode(UnaryCall(method, payload)))
 
 
-def decode_call(request: bytes) -> Call:
+def decode_call(request: bytes) -> UnaryCall:
     """Decode a call. Raises `DamagedError`, or `ProtocolError` if it is malformed."""
     try:
         return _decode_call(Chain().open(request))

@@ -76,7 +76,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sql_address: str = ""
     locality: str = ""
     host_id: str = ""
-    speaks: int = 1
+    binary_version: int = 1
     """The newest cluster version that its binary understands (`txndb.cluster.members.version`)."""
 
 
@@ -186,7 +186,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     """Its clock error if members do not share a clock, or 0 if unspecified."""
     id_only: bool = False
     """Only allocate a node id. The node then asks again under that id, which it keeps even if messages are lost."""
-    speaks: int = 1
+    binary_version: int = 1
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True):

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from txndb.server.access.reloading import ReloadingFile
 from txndb.tls.authority import new_authority, new_node
-from txndb.tls.files import Identity, as_pem, end_point, read_certificates
+from txndb.tls.files import CertificateChain, as_pem, end_point, read_certificates
 from txndb.tls.text import FileError, as_text, read_bytes
 from txndb.tls.tunnel import NODE_NAME, POSTGRESQL, Tunnel, reason_of
 
@@ -29,7 +29,7 @@ TOKEN_CHARS_MIN: Final = 16
 
 
 def _context(
-    own: Identity, roots: bytes, verify_mode: ssl.VerifyMode, protocol: str, *, dials: bool = False
+    own: CertificateChain, roots: bytes, verify_mode: ssl.VerifyMode, protocol: str, *, dials: bool = False
 ) -> ssl.SSLContext:
     # The certificate checks of create_default_context differ between Python versions, so it is not used.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if dials else ssl.PROTOCOL_TLS_SERVER)
@@ -48,7 +48,7 @@ def _context(
 class MutualTls:
     """Mutual TLS, in which both ends present a node certificate."""
 
-    def __init__(self, own: Identity, roots: bytes) -> None:
+    def __init__(self, own: CertificateChain, roots: bytes) -> None:
         self.roots, self.key, self.chain = roots, own.key_bytes(), as_pem(own.chain)
         """These three are in PEM, for gRPC."""
         self.listening = _context(own, roots, ssl.CERT_REQUIRED, "h2")
@@ -73,7 +73,7 @@ class Certificates:
 
     def __init__(self, directory: Path) -> None:
         roots = read_certificates(directory / "ca.crt")
-        node = server_identity = Identity.read(directory / "node.crt", directory / "node.key")
+        node = server_identity = CertificateChain.read(directory / "node.crt", directory / "node.key")
         try:
             self.peers = MutualTls(node, as_pem(roots))
             self.peers.self_test()
@@ -83,7 +83,7 @@ class Certificates:
                 hint=f"It must be signed by ca.crt, for servers and clients, with the DNS name {NODE_NAME}.",
             ) from None
         if (directory / "server.crt").exists():
-            server_identity = Identity.read(directory / "server.crt", directory / "server.key")
+            server_identity = CertificateChain.read(directory / "server.crt", directory / "server.key")
         client_ca = directory / "client-ca.crt"
         client_roots = as_pem(read_certificates(client_ca) if client_ca.exists() else roots)
         try:

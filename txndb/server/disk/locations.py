@@ -110,12 +110,12 @@ class RealLocation:
     async def write(self, name: str, data: bytes) -> None:
         await self._call("write", name, lambda: self._files.write(name, data))
 
-    async def aside(self, work: Callable[[], T]) -> T:
+    async def run_blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.to_thread(work)
 
     async def _call(self, verb: str, name: str, work: Callable[[], T]) -> T:
         try:
-            return await self.aside(work)
+            return await self.run_blocking(work)
         except self._files.errors as error:
             if isinstance(error, FileNotFoundError):  # The message from S3 would be a whole HTTP response.
                 code, reason = "58P01", os.strerror(errno.ENOENT)

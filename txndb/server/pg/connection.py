@@ -282,7 +282,7 @@ class PgConnection:
         self._session.process_id = self.process_id
         self._session.inbox.on_arrival = self.stream.wake
         self._session.attach(self._peer[:2] if isinstance(self._peer, tuple) else None, self._terminate)
-        self._session.give_long_answers()
+        self._session.enable_streaming()
         self.stream.trust_client()
         self._reported = dict(self._session.parameters)
         self.stream.set_client_encoding(self._reported["client_encoding"])
@@ -308,7 +308,7 @@ class PgConnection:
                 message = queue.popleft()
             else:
                 turn = 0
-                bound = session.idle_bound()
+                bound = session.idle_timeout()
                 message = await (stream.next() if bound is None else self._next_while_idle(bound))
             kind = type(message)
             if self._skipping and kind not in _NOT_SKIPPED and not (kind is Malformed and message.fatal):
@@ -353,7 +353,7 @@ class PgConnection:
         if len(prepared.param_oids) > limits.parameters:
             self._session.close_prepared(name)
             raise LimitError(f"a statement may have at most {limits.parameters} parameters")
-        reads_names = self._server.codecs.any_bound(prepared.param_oids)
+        reads_names = self._server.codecs.any_reads_names(prepared.param_oids)
         self._statements[name] = _Statement(message.sql, prepared, reads_names)
         self._out.append(backend.PARSE_COMPLETE)
 

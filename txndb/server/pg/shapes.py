@@ -78,7 +78,7 @@ class CodecCache:
             tuple[Sequence[int], tuple[int, ...], str, str, object], tuple[Decoder, ...]
         ] = {}
 
-    def any_bound(self, oids: Iterable[int]) -> bool:
+    def any_reads_names(self, oids: Iterable[int]) -> bool:
         """Whether one of the types is written with names of a session's catalog."""
         return any(map(self._types.bound, oids))
 
@@ -97,7 +97,7 @@ class CodecCache:
         shape = entry.shapes.get(key)
         if shape is None:
             shape = self._make(columns, formats, session)
-            if not self.any_bound(column.type_oid for column in columns):
+            if not self.any_reads_names(column.type_oid for column in columns):
                 if len(entry.shapes) >= CACHE_ENTRIES_MAX:
                     entry.shapes.clear()
                 entry.shapes[key] = shape
@@ -148,7 +148,7 @@ class CodecCache:
                     for oid, code, decoder in zip(oids, wide, made, strict=True)
                 ]
             decoders = tuple(made)
-            if not self.any_bound(oids):
+            if not self.any_reads_names(oids):
                 if len(self._decoders) >= CACHE_ENTRIES_MAX:
                     self._decoders.clear()
                 self._decoders[key] = decoders

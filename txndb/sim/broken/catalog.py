@@ -12,7 +12,7 @@ from txndb.sql.session.block import Block
 from txndb.txn.coordinator import Transaction
 
 _ask = NodeLeases._ask
-_is_settled = NodeLeases._is_settled
+_needs_no_new_lease = NodeLeases._needs_no_new_lease
 _free_commit = Transaction.free_commit
 
 
@@ -41,7 +41,9 @@ def _carry_all_over(self: NodeLeases, before: HeldLease, after: HeldLease) -> No
 def _settled_by_any(self: NodeLeases, row: LeaseRow, version: int) -> bool:
     """D3: a renewal prolongs a lease of another version too."""
     held = self._held
-    return _is_settled(self, row, held.catalog.version if held is not None and not held.ended else version)
+    return _needs_no_new_lease(
+        self, row, held.catalog.version if held is not None and not held.ended else version
+    )
 
 
 def _end_nothing(self: NodeLeases, lease: HeldLease) -> None:
@@ -62,16 +64,16 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         Variant(NodeLeases, "_cap", lambda self, number, used_ts: None),
         Variant(NodeLeases, "_end_for", lambda self, number, uses, at: None),
     ],
-    "D2-version": [Variant(NodeLeases, "_must_build_on", _build_on_any)],
-    "D3": [Variant(NodeLeases, "_is_settled", _settled_by_any)],
+    "D2-version": [Variant(NodeLeases, "_check_read_set", _build_on_any)],
+    "D3": [Variant(NodeLeases, "_needs_no_new_lease", _settled_by_any)],
     "D4": [
         Variant(NodeLeases, "_wait_for_older", _wait_for_nobody),
         Variant(NodeLeases, "_ask", _ask_nobody),
         Variant(Transaction, "free_commit", lambda self, at: _free_commit(self, Timestamp(0))),
     ],
     "D5": [
-        Variant(NodeLeases, "_was_asked_back", lambda self, number: False),
-        Variant(NodeLeases, "_end_what_changes", _end_nothing),
+        Variant(NodeLeases, "_was_revoked", lambda self, number: False),
+        Variant(NodeLeases, "_end_for_changes", _end_nothing),
     ],
     "D6": [Variant(NodeLeases, "_restart_acquiring", _join_as_it_is)],
     "D9": [Variant(NodeLeases, "_carry_over", _carry_all_over)],

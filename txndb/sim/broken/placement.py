@@ -61,7 +61,7 @@ def _remove_first(
     """G10: a dead voter is removed before its replacement is added."""
     for one in voters:
         if one.dead:
-            return allocator.ReplicaChange(allocator.Reason.REPAIR, allocator.NOBODY, one.node)
+            return allocator.ReplicaChange(allocator.Reason.REPAIR, allocator.NO_NODE, one.node)
     return allocator.choose_change(voters, *rest, balance=balance)
 
 
@@ -77,5 +77,5 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "G8": [Variant(OutgoingSnapshot, "__init__", _of_many_views)],
     "G10": [Variant(replicate_queue, "choose_change", _remove_first)],
     "G14": [Variant(MergeQueue, "_thaw", _stay_frozen)],
-    "G15": [Variant(stale, "settled_ts", lambda state, start, end: state.closed_ts)],
+    "G15": [Variant(stale, "readable_ts", lambda state, start, end: state.closed_ts)],
 }

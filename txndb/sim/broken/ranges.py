@@ -19,9 +19,9 @@ _known_outcome = Leaseholder._known_outcome
 _on_validate = Leaseholder._on_validate
 _propose_entry = Leaseholder._propose_entry
 _open = LockTable.open
-_settle_conflicts = LockTable._settle_conflicts
+_wound_conflicting = LockTable._wound_conflicting
 _apply_command = RangeState._apply_command
-_put_right = RangeState._put_right
+_put_right_half = RangeState._put_right_half
 
 
 def _snapshot_leaves_no_trace(self: Leaseholder, request: Any, handle: Any) -> Any:
@@ -65,7 +65,7 @@ def _still_wounded(
     entry.state, entry.bound = state, before
 
 
-def _open_anew(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | None:
+def _open_ignoring_token(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | None:
     """K1: a lost token is answered with whatever entry there is, or a new one."""
     return self.entries.get(txn.attempt) or _open(self, txn, b"")
 
@@ -73,7 +73,7 @@ def _open_anew(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | N
 def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
     """K3: a transaction that is already waiting does not wound one that got the lock meanwhile."""
     if not any(waiter is request for waiter in self.waiters()):
-        return _settle_conflicts(self, request)
+        return _wound_conflicting(self, request)
     return any(holder is not request.entry for holder, _ in self._holders(request))
 
 
@@ -86,7 +86,7 @@ def _apply_anything(self: RangeState, batch: Any, entry: Any, command: Any) -> A
 def _right_half_knows_nothing(self: RangeState, batch: Any, right: Any, mine: Any) -> None:
     """T4: the right half of a split begins without `max_applied_ts`."""
     known, self.max_applied_ts = self.max_applied_ts, Timestamp(0)
-    _put_right(self, batch, right, mine)
+    _put_right_half(self, batch, right, mine)
     self.max_applied_ts = known
 
 
@@ -109,7 +109,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
             lambda self, at, entry, handles, response: self._finish(entry, handles, response),
         )
     ],
-    "T4": [Variant(RangeState, "_put_right", _right_half_knows_nothing)],
+    "T4": [Variant(RangeState, "_put_right_half", _right_half_knows_nothing)],
     "T5": [
         Variant(
             Leaseholder,
@@ -118,7 +118,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         )
     ],
     "L1": [
-        Variant(Leaseholder, "_settling_us", lambda self: 0),
+        Variant(Leaseholder, "_serving_delay_us", lambda self: 0),
         Variant(Leaseholder, "_highest_read", lambda self: Timestamp(0)),
     ],
     "L1-locks": [Variant(Leaseholder, "_adopt_records", lambda self, handed: None)],
@@ -134,10 +134,10 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         ),
     ],
     "C3": [Variant(Leaseholder, "_propose_entry", _still_wounded)],
-    "K1": [Variant(LockTable, "open", _open_anew)],
+    "K1": [Variant(LockTable, "open", _open_ignoring_token)],
     "K2": [Variant(LockEntry, "holds_all_exclusive", lambda self, keys: True)],
     "K3": [
-        Variant(LockTable, "_settle_conflicts", _wound_at_first_only),
+        Variant(LockTable, "_wound_conflicting", _wound_at_first_only),
         Variant(LockTable, "_waits_conflict", lambda self, a, b: False),
     ],
     "M3": [Variant(Leaseholder, "_bound", lambda self, candidate: candidate)],

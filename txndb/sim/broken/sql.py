@@ -59,7 +59,7 @@ async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDes
 
 def _reading_all_unlocked(self: LockRows, x: ExecContext, txn: Txn, *rest: Any) -> Any:
     """K8: the subqueries and joined tables of a SKIP LOCKED statement are read without locks."""
-    return _look(self, x.with_view(txn.glance()), txn, *rest)
+    return _look(self, x.with_view(txn.unlocked_view()), txn, *rest)
 
 
 async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:

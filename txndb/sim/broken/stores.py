@@ -23,8 +23,8 @@ def _write_over(self: Store, replica: Any, incoming: Any) -> WriteBatch:
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
-    "P3": [Variant(Store, "_settle_applied", _at_once)],
+    "P3": [Variant(Store, "_sync_applied", _at_once)],
     "P4": [Variant(Store, "_announce", _at_once)],
     "snapshot-over": [Variant(Store, "_snapshot_batch", _write_over)],
-    "P5": [Variant(Store, "_settle_birth", _at_once)],
+    "P5": [Variant(Store, "_sync_right_half", _at_once)],
 }

@@ -18,7 +18,7 @@ _remember = Transaction._remember
 _rollback_to = Transaction.rollback_to
 
 
-def _fix_anew(self: SnapshotReads) -> Timestamp:
+def _fix_every_read(self: SnapshotReads) -> Timestamp:
     """Every read takes a timestamp of its own."""
     given = self._at
     at = _fix(self)
@@ -46,7 +46,7 @@ def _forgive(self: Transaction, savepoint: int) -> None:
 
 async def _lock_shared(self: Transaction, keys: Sequence[bytes]) -> None:
     """K2: keys to be written are locked shared, so other transactions can read them until the write."""
-    self._must_live()
+    self._check_not_wounded()
     missing = [key for key in keys if key not in self._exclusive]
     if missing:
         await self._lock_points(missing, Lock.SHARED, None)
@@ -69,6 +69,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K2": [Variant(Transaction, "lock", _lock_shared)],
     "K7": [Variant(Transaction, "rollback_to", _forgive)],
     "M7": [Variant(recovery, "recover", _drop_prepared)],
-    "passed": [Variant(Transaction, "validate_passed", lambda self, at: asyncio.sleep(0))],
-    "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_anew)],
+    "passed": [Variant(Transaction, "validate_optimistic", lambda self, at: asyncio.sleep(0))],
+    "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_every_read)],
 }

@@ -18,14 +18,14 @@ class Bucket:
         self._files: dict[str, bytes] = {}
 
     async def names(self) -> list[str]:
-        return await self.aside(lambda: [name for name in self._files if "/" not in name])
+        return await self.run_blocking(lambda: [name for name in self._files if "/" not in name])
 
     async def read(self, name: str) -> bytes:
-        return await self.aside(lambda: self._files[name])
+        return await self.run_blocking(lambda: self._files[name])
 
     async def write(self, name: str, data: bytes) -> None:
-        await self.aside(lambda: self._files.setdefault(name, data))
+        await self.run_blocking(lambda: self._files.setdefault(name, data))
 
-    async def aside(self, work: Callable[[], T]) -> T:
+    async def run_blocking(self, work: Callable[[], T]) -> T:
         await asyncio.sleep(_CALL_S)
         return work()

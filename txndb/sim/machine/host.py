@@ -1,7 +1,7 @@
 """A simulated machine: a disk, an engine and a clock that outlive processes, and the process that runs on it.
 
 `SimHost.start` boots a node as a new incarnation; `kill` ends it (the page cache survives), `power_off` ends it and
-loses unsynced writes. `SimBody` implements `txndb.cluster.environment.Environment`. The node's core comes
+loses unsynced writes. `SimEnvironment` implements `txndb.cluster.environment.Environment`. The node's core comes
 through a factory, so tests can put something simple in its place.
 
 Invariants:
@@ -72,7 +72,7 @@ class SqlSession(Protocol):
     async def close(self) -> None: ...
 
 
-class Brain(Protocol):
+class Core(Protocol):
     """What the simulator uses of a node (`txndb.cluster.node.Node`)."""
 
     async def start(self, join: list[str], advertise: str) -> None: ...
@@ -108,7 +108,7 @@ class Brain(Protocol):
     def raft_logs(self) -> dict[int, dict[int, tuple[int, bytes]]]:
         """Return, for each range held here, index -> (term, payload) of every entry in its Raft log."""
 
-    def reigns(self) -> dict[int, int]:
+    def leader_terms(self) -> dict[int, int]:
         """Return the term of each range whose Raft leader is this node, with or without a lease."""
 
     def leases(self) -> list[int]:
@@ -117,7 +117,7 @@ class Brain(Protocol):
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
         """Return, for each range held here, (index, term) of the entries applied above `after`. Reads no disk."""
 
-    def replica_digests(self) -> dict[int, tuple[int, bytes]]:
+    def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
         """Return (applied index, hash of the whole state) for each range with a replica here."""
 
     def pending(self) -> list[str]:
@@ -127,7 +127,7 @@ class Brain(Protocol):
 class Parts(msgspec.Struct, frozen=True):
     """The parts of simulated machines: the core under test, and their disks and storage engines."""
 
-    open_brain: Callable[[SimBody], Awaitable[Brain]]
+    open_core: Callable[[SimEnvironment], Awaitable[Core]]
     new_disk: Callable[[Random], SimDisk] = SimDisk
     new_engine: Callable[[], Engine] = MemoryEngine
 
@@ -179,7 +179,7 @@ class SimRand:
         return self._rng.randrange(stop)
 
 
-class SimBody:
+class SimEnvironment:
     """The environment of one incarnation of a node."""
 
     def __init__(self, host: SimHost, incarnation: Incarnation, boot: int) -> None:
@@ -231,14 +231,14 @@ class SimHost:
         self.clock = SimClock(shared.loop, derive(shared.seed, "clock", machine), shared.clock)
         self.boots = 0
         self.incarnation: Incarnation | None = None
-        self.body: SimBody | None = None
-        self.brain: Brain | None = None
+        self.env: SimEnvironment | None = None
+        self.core: Core | None = None
         self.ready = self.has_served = False
         self.stopping = False
         """Whether a graceful stop is in progress. Connections are closed, so errors of statements are ignored."""
         self.lost = False
         """The machine is gone for good."""
-        self.bereft = False
+        self.may_lose_data = False
         """Whether this is the machine whose synced data may be damaged or lost in this run."""
         self.gone_for_good = False
         """Whether the machine disappears when it loses its data, rather than being replaced by an empty one."""
@@ -250,7 +250,7 @@ class SimHost:
         self.moves = 0
         """How often its data directory was taken to another host."""
         self.locality: dict[str, str] = {}
-        self.speaks = BINARY_VERSION
+        self.binary_version = BINARY_VERSION
         """The newest cluster version that the program on it understands."""
         self._on_stop: dict[int, Callable[[], None]] = {}
         self._stop_key = 0
@@ -276,8 +276,8 @@ class SimHost:
         self.stopping = False
         self.note(f"boots ({self.boots})")
         incarnation = self.incarnation = Incarnation(self.shared.loop, f"n{self.machine}.{self.boots}")
-        body = self.body = SimBody(self, incarnation, self.boots)
-        incarnation.call_soon(lambda: incarnation.spawn(self._run(body)))
+        env = self.env = SimEnvironment(self, incarnation, self.boots)
+        incarnation.call_soon(lambda: incarnation.spawn(self._run(env)))
 
     def kill(self) -> None:
         """kill -9: the process is gone, the page cache stays."""
@@ -289,7 +289,7 @@ class SimHost:
     def wipe(self) -> None:
         """Erase the machine's data. The next process on it joins as a new member (rule P7)."""
         assert not self.alive
-        self.speaks = BINARY_VERSION
+        self.binary_version = BINARY_VERSION
         self.disk.wipe()
         self.store.wipe()
         self.damage, self.suspect = "", False
@@ -327,6 +327,11 @@ class SimHost:
             self.note("is replaced: a write went astray that nothing vouches for")
             self.wipe()
 
+    @property
+    def brain(self) -> Core | None:
+        """An alias of `core`, which docs/testing.md documents."""
+        return self.core
+
     def watch_stop(self, callback: Callable[[], None]) -> int:
         """Call back (outside of the process) when it hangs up in a graceful stop; a key for `unwatch_stop`."""
         self._stop_key += 1
@@ -338,19 +343,19 @@ class SimHost:
 
     async def stop(self) -> None:
         """Stop gracefully, as on SIGTERM: transfer leases, disconnect clients, close, and end the process."""
-        incarnation, brain = self.incarnation, self.brain
-        if incarnation is None or brain is None or not self.ready:
+        incarnation, core = self.incarnation, self.core
+        if incarnation is None or core is None or not self.ready:
             return
         self.note("stops")
         try:
-            await _forwarded(incarnation, brain.drain)
+            await _forwarded(incarnation, core.drain)
             if incarnation is not self.incarnation or not incarnation.alive:
                 return  # the nemesis was faster
             self.ready, self.stopping = False, True
             watchers, self._on_stop = self._on_stop, {}
             for hang_up in watchers.values():
                 hang_up()
-            await _forwarded(incarnation, brain.close)
+            await _forwarded(incarnation, core.close)
         except (TxndbError, OSError) as error:  # a disk that failed raises its error on close
             if incarnation is self.incarnation:
                 self.fatal(error)
@@ -387,14 +392,14 @@ class SimHost:
         assert self.incarnation is not None
         self.on_end(self)
         self.incarnation.kill()
-        self.brain = None
-        self.body = None
+        self.core = None
+        self.env = None
         self.ready = False
 
-    async def _run(self, body: SimBody) -> None:
+    async def _run(self, env: SimEnvironment) -> None:
         try:
-            self.brain = brain = await self.shared.parts.open_brain(body)
-            await brain.start(self.seeds, self.address)
+            self.core = core = await self.shared.parts.open_core(env)
+            await core.start(self.seeds, self.address)
         except (TxndbError, OSError) as error:
             self.fatal(error)
             return

@@ -40,7 +40,7 @@ import msgspec
 T = TypeVar("T")
 
 CALLBACKS_AT_ONCE_MAX: Final = 2_000_000
-_TIMERS_KEPT: Final = 200
+_TIMERS_PRUNE_MIN: Final = 200
 _RUNNING, _PAUSED, _DEAD = 0, 1, 2
 
 
@@ -159,7 +159,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         self._queue: deque[_Handle] = deque()
         self._timers: list[tuple[int, int, _Handle]] = []
         self._timer_seq = 0
-        self._timers_max = _TIMERS_KEPT
+        self._timers_max = _TIMERS_PRUNE_MIN
         """With more timers than this, the cancelled ones are thrown out."""
         self._buried = False
         self._stop = False
@@ -198,7 +198,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         timers = self._timers
         timers[:] = [timer for timer in timers if timer[2].callback is not None]
         heapify(timers)
-        self._timers_max = max(_TIMERS_KEPT, 2 * len(timers))
+        self._timers_max = max(_TIMERS_PRUNE_MIN, 2 * len(timers))
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -240,7 +240,7 @@ class VirtualLoop(base_events.BaseEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: object, func: Callable[..., Any], *args: Any
     ) -> Any:
-        raise RuntimeError("no threads in virtual time: use the body's IoExecutor")
+        raise RuntimeError("no threads in virtual time: use the environment's IoExecutor")
 
     def _process_events(self, event_list: list[Any]) -> None:
         """There is no selector."""

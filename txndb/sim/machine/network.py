@@ -42,7 +42,7 @@ from txndb.sim.trace import Trace
 Link = tuple[int, int]
 _CHUNK_WINDOW: Final = 4
 _SNAPSHOT_TIMEOUT_US: Final = 60_000_000
-_SELDOM: Final = 20
+_CALL_FAULT_FACTOR: Final = 20
 """Calls are lost or damaged, and snapshot chunks damaged, this many times as often as frames, because frames are that
 much more frequent."""
 _CALLS_LOST_MAX: Final = 0.1
@@ -67,7 +67,7 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     """How long a side takes to notice a connection that died silently."""
     redial_us: int = 200_000
     corrupt: float = 0.0
-    """Share of frames that the wire damages; calls and snapshots have a larger one (`_SELDOM`)."""
+    """Share of frames that the wire damages; calls and snapshots have a larger one (`_CALL_FAULT_FACTOR`)."""
 
 
 class _Connection:
@@ -260,7 +260,7 @@ class Network:
 
     def wire(self, message: bytes, what: str) -> bytes:
         """Return a message of a call or a snapshot as it arrives, possibly corrupted."""
-        share = min(1.0, self.options.corrupt * _SELDOM)
+        share = min(1.0, self.options.corrupt * _CALL_FAULT_FACTOR)
         if not share or self.rng.random() >= share:
             return message
         self.trace.counts[f"{what}_corrupt"] += 1
@@ -268,7 +268,7 @@ class Network:
 
     def loses_call(self) -> bool:
         """Return whether a call or its reply is lost. The caller learns nothing until it times out."""
-        share = min(_CALLS_LOST_MAX, self.options.loss * _SELDOM)
+        share = min(_CALLS_LOST_MAX, self.options.loss * _CALL_FAULT_FACTOR)
         if not share or self._calls is None or self.keeps_calls or self._calls.random() >= share:
             return False
         self.trace.counts["call_lost"] += 1

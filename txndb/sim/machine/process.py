@@ -22,8 +22,8 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.sim.machine.cuts import CUTS
-from txndb.sim.machine.host import Parts, SimBody, SqlSession
-from txndb.sim.watchers.moments import Looks
+from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
+from txndb.sim.watchers.moments import PollSchedule
 from txndb.sim.watchers.promises import WatchedReplica
 
 _LOOK_US: Final = 1_000
@@ -44,13 +44,13 @@ class PagingReplica(WatchedReplica):
         return super().handle(request, handle)
 
 
-class NodeBrain:
-    """A `txndb.cluster.node.Node` behind the simulator's `Brain`."""
+class NodeCore:
+    """A `txndb.cluster.node.Node` behind the simulator's `Core`."""
 
-    def __init__(self, node: Node, body: SimBody) -> None:
+    def __init__(self, node: Node, env: SimEnvironment) -> None:
         self.node = node
-        self._body = body
-        self._locked = body.host.shared.moments.locked[f"n{body.host.machine}"]
+        self._env = env
+        self._locked = env.host.shared.moments.locked[f"n{env.host.machine}"]
 
     async def start(self, join: list[str], advertise: str) -> None:
         self.node.spawn(self._stop_when_retired(), "retirement")
@@ -58,12 +58,12 @@ class NodeBrain:
 
     async def _stop_when_retired(self) -> None:
         await self.node.retired.wait()
-        host = self._body.host
+        host = self._env.host
         host.shared.loop.create_task(host.retire(), context=Context())
 
     def begin(self, work: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
         """Run work as a task of the node, from outside its process."""
-        self._body.incarnation.call_soon(lambda: self.node.spawn(work(*arguments), "operator"))
+        self._env.incarnation.call_soon(lambda: self.node.spawn(work(*arguments), "operator"))
 
     async def new_session(self, user: str, database: str) -> SqlSession:
         session: SqlSession = await self.node.new_session(user, database, {})
@@ -93,7 +93,7 @@ class NodeBrain:
         node = self.node
         with contextlib.suppress(TxndbError):  # as any split, it may fail
             right_id = RangeId(await take_number(node, NEXT_RANGE_KEY, 2))
-            looks = Looks(self._locked, _LOOK_US, _LOOKS_US)
+            looks = PollSchedule(self._locked, _LOOK_US, _LOOKS_US)
             while not looks.are_over():
                 cut = CUTS[kind](node.store)
                 if cut:
@@ -126,12 +126,12 @@ class NodeBrain:
             logs[range_id] = {entry.index: (entry.term, entry.data) for entry in entries}
         return logs
 
-    def reigns(self) -> dict[int, int]:
+    def leader_terms(self) -> dict[int, int]:
         slots = self._slots()
         return {id_: s.replica.raft.term for id_, s in slots.items() if s.replica.raft.role is Role.LEADER}
 
     def leases(self) -> list[int]:
-        now_us = self.node.body.time.monotonic_us()
+        now_us = self.node.env.time.monotonic_us()
         return [id_ for id_, slot in self._slots().items() if slot.replica.raft.lease_until_us > now_us]
 
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
@@ -157,42 +157,42 @@ class NodeBrain:
         if self.node.placement.consistency.differing_count:
             raise InternalError("a check has found replicas that differ")
 
-    def replica_digests(self) -> dict[int, tuple[int, bytes]]:
-        return self.node.replica_digests()
+    def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
+        return self.node.replica_checksums()
 
     def pending(self) -> list[str]:
         return self.node.pending()
 
 
-async def open_node(body: SimBody) -> Node:
+async def open_node(env: SimEnvironment) -> Node:
     """Recover the machine's node with the world's options."""
-    shared = body.host.shared
+    shared = env.host.shared
     new_replica: Callable[..., Replica] = Replica
     if shared.promises is not None:
         kind = partial(PagingReplica, shared.page_rows) if shared.page_rows else WatchedReplica
-        new_replica = partial(kind, shared.promises, shared.moments, f"n{body.host.machine}")
+        new_replica = partial(kind, shared.promises, shared.moments, f"n{env.host.machine}")
     # Use one host for all nodes, or one each, in which case the second to join raises E (rule T1).
-    host_id = f"host{body.host.machine}" if shared.seed % 3 == 0 else "host"
+    host_id = f"host{env.host.machine}" if shared.seed % 3 == 0 else "host"
     options = NodeOptions(
-        host_id=f"{host_id}, left by n{body.host.machine}.{body.host.moves}" if body.host.moves else host_id,
+        host_id=f"{host_id}, left by n{env.host.machine}.{env.host.moves}" if env.host.moves else host_id,
         error_bound_us=shared.clock.error_bound_us,
-        speaks=body.host.speaks,
+        binary_version=env.host.binary_version,
         gc_every_us=1_000_000,  # often, so that GC races with everything
         limits=NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000),
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,
         raft=shared.raft,
         policy=shared.policy,
-        locality=body.host.locality,
+        locality=env.host.locality,
         new_replica=new_replica,
     )
-    return await Node.open(body, options)
+    return await Node.open(env, options)
 
 
 def node_parts() -> Parts:
     """A world's parts with the real database."""
 
-    async def open_brain(body: SimBody) -> NodeBrain:
-        return NodeBrain(await open_node(body), body)
+    async def open_core(env: SimEnvironment) -> NodeCore:
+        return NodeCore(await open_node(env), env)
 
-    return Parts(open_brain)
+    return Parts(open_core)

@@ -20,7 +20,7 @@ from txndb.sim.nemesis.scene import Scene
 from txndb.sim.options import NEEDS_VICTIM, calm
 from txndb.sim.schedule import Schedule
 
-CATALOGUE: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
+FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     **processes.FAULTS,
     **links.FAULTS,
     **elections.FAULTS,
@@ -41,7 +41,7 @@ class Nemesis:
         """Start faults when the schedule says so, until cancelled."""
         while True:
             fault = await self._schedule.next()
-            scene = self._scene.with_chance(self._schedule.chance(fault))
+            scene = self._scene.with_rng(self._schedule.rng_for(fault))
             task = scene.loop.create_task(self._apply(fault.kind, scene))
             self._running[task] = fault.kind
             task.add_done_callback(self._ended)
@@ -69,7 +69,7 @@ class Nemesis:
             scene.trace.counts["spared"] += 1
             return
         scene.trace.counts[f"fault_{kind}"] += 1
-        await CATALOGUE[kind](scene)
+        await FAULTS[kind](scene)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._running.pop(task, None)

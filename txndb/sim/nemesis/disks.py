@@ -30,13 +30,13 @@ async def long_stall(scene: Scene) -> None:
 
 def _stalled(scene: Scene, longest_us: int) -> None:
     host = scene.any_host()
-    if host.body is None:
+    if host.env is None:
         return
     duration_us = scene.rng.randrange(50_000, longest_us)
     scene.note(f"n{host.machine} disk stalls for {duration_us} us")
-    host.body.workers[0].stall(duration_us)
+    host.env.workers[0].stall(duration_us)
     if scene.rng.random() < 0.5:
-        host.body.workers[1].stall(duration_us)
+        host.env.workers[1].stall(duration_us)
 
 
 async def sync_error(scene: Scene) -> None:

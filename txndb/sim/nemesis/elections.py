@@ -10,7 +10,7 @@ from typing import Final
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.network import Link
 from txndb.sim.nemesis.scene import Scene
-from txndb.sim.watchers.moments import Looks
+from txndb.sim.watchers.moments import PollSchedule
 
 _LOOK_US: Final = 200
 _LOOKS_US: Final = 3_000_000
@@ -28,7 +28,7 @@ async def short_reigns(scene: Scene) -> None:
     term = 0
     try:
         for reign in range(2 + scene.rng.randrange(_REIGNS_MAX)):
-            found = await _next_reign(scene, range_id, term)
+            found = await _next_leader(scene, range_id, term)
             if found is None:
                 return
             host, term = found
@@ -47,7 +47,7 @@ async def first_commit(scene: Scene) -> None:
     term = 0
     try:
         for reign in range(3):
-            found = await _next_reign(scene, range_id, term)
+            found = await _next_leader(scene, range_id, term)
             if found is None:
                 return
             host, term = found
@@ -65,7 +65,7 @@ async def voters_restart(scene: Scene) -> None:
     """A leader falls silent. So does the next one as it is elected, and every node that may have voted for it is killed
     and starts again at once."""
     range_id = _any_range(scene)
-    first = await _next_reign(scene, range_id, 0)
+    first = await _next_leader(scene, range_id, 0)
     if first is None:
         return
     old, term = first
@@ -73,7 +73,7 @@ async def voters_restart(scene: Scene) -> None:
     scene.note(f"n{old.machine}, leader of range {range_id} in term {term}, is not heard any more")
     scene.network.block(silent)
     try:
-        found = await _next_reign(scene, range_id, term)
+        found = await _next_leader(scene, range_id, term)
         if found is None:
             return
         host, term = found
@@ -92,7 +92,7 @@ async def voters_restart(scene: Scene) -> None:
 async def lost_handover(scene: Scene) -> None:
     """Silence the target of a handover, so that another replica leads first. Then silence that one, so that the target
     may lead with a stale handover, which it must ignore (rule L4)."""
-    found = await _next_heir(scene)
+    found = await _next_transferee(scene)
     if found is None:
         return
     heir, range_id, term = found
@@ -100,24 +100,24 @@ async def lost_handover(scene: Scene) -> None:
     scene.note(f"n{heir.machine} inherits range {range_id} for term {term}, unheard")
     scene.network.block(silent)
     try:
-        between = await _next_reign(scene, range_id, term - 1)
+        between = await _next_leader(scene, range_id, term - 1)
         if between is None:
             return
         host, term = between
         await scene.lasts()
         silent = _silence(scene, host, range_id, term, silent)
-        await _next_reign(scene, range_id, term)
+        await _next_leader(scene, range_id, term)
         await scene.lasts()
     finally:
         scene.network.unblock(silent)
 
 
-def _looks(scene: Scene) -> Looks:
+def _looks(scene: Scene) -> PollSchedule:
     """Return the schedule for polling who leads."""
-    return Looks(scene.hosts[0].shared.moments.elected, _LOOK_US, _LOOKS_US)
+    return PollSchedule(scene.hosts[0].shared.moments.elected, _LOOK_US, _LOOKS_US)
 
 
-async def _next_heir(scene: Scene) -> tuple[SimHost, int, int] | None:
+async def _next_transferee(scene: Scene) -> tuple[SimHost, int, int] | None:
     """Trigger lease transfers, and return (machine, range, term) of a replica that was just told to lead."""
     looks = _looks(scene)
     transfer_us = 0
@@ -125,11 +125,11 @@ async def _next_heir(scene: Scene) -> tuple[SimHost, int, int] | None:
         if looks.waited_us >= transfer_us:
             transfer_us += _TRANSFER_US
             host = scene.busiest()
-            if host.ready and host.incarnation is not None and host.brain is not None:
-                host.incarnation.call_soon(host.brain.transfer_lease, scene.rng.randrange(1 << 32))
+            if host.ready and host.incarnation is not None and host.core is not None:
+                host.incarnation.call_soon(host.core.transfer_lease, scene.rng.randrange(1 << 32))
         for host in scene.hosts:
-            if host.ready and host.brain is not None:
-                for range_id, term in host.brain.handed().items():
+            if host.ready and host.core is not None:
+                for range_id, term in host.core.handed().items():
                     return host, range_id, term
         await looks.wait()
     return None
@@ -153,24 +153,24 @@ def _hops_s(scene: Scene, count: int) -> float:
     return count * (scene.options.network.latency_mean_us + scene.options.io.latency_mean_us) / 1e6
 
 
-def _reigns(scene: Scene) -> list[tuple[int, int, SimHost]]:
+def _leader_terms(scene: Scene) -> list[tuple[int, int, SimHost]]:
     """(range, term, machine) of every leader there is now."""
     found = []
     for host in scene.hosts:
-        if host.ready and host.brain is not None:
-            found += [(range_id, term, host) for range_id, term in host.brain.reigns().items()]
+        if host.ready and host.core is not None:
+            found += [(range_id, term, host) for range_id, term in host.core.leader_terms().items()]
     return found
 
 
 def _any_range(scene: Scene) -> int:
-    return scene.rng.choice(sorted({range_id for range_id, _, _ in _reigns(scene)}) or [1])
+    return scene.rng.choice(sorted({range_id for range_id, _, _ in _leader_terms(scene)}) or [1])
 
 
-async def _next_reign(scene: Scene, range_id: int, after_term: int) -> tuple[SimHost, int] | None:
+async def _next_leader(scene: Scene, range_id: int, after_term: int) -> tuple[SimHost, int] | None:
     """The leader of a range in a term above `after_term`, as soon as there is one."""
     looks = _looks(scene)
     while not looks.are_over():
-        for known, term, host in _reigns(scene):
+        for known, term, host in _leader_terms(scene):
             if known == range_id and term > after_term:
                 return host, term
         await looks.wait()
@@ -179,15 +179,15 @@ async def _next_reign(scene: Scene, range_id: int, after_term: int) -> tuple[Sim
 
 async def _next_commit(scene: Scene, host: SimHost, range_id: int) -> None:
     """Wait until a machine's commit index for a range advances, or until a timeout."""
-    brain, began = host.brain, _commit(host, range_id)
+    core, began = host.core, _commit(host, range_id)
     for _ in range(_COMMIT_LOOKS_MAX):
-        if host.brain is not brain or _commit(host, range_id) > began:
+        if host.core is not core or _commit(host, range_id) > began:
             return
         await asyncio.sleep(_LOOK_US / 1e6)
 
 
 def _commit(host: SimHost, range_id: int) -> int:
-    return host.brain.commits().get(range_id, 0) if host.brain is not None else 0
+    return host.core.commits().get(range_id, 0) if host.core is not None else 0
 
 
 FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {

@@ -133,7 +133,7 @@ async def power_in_install(scene: Scene) -> None:
     while scene.loop.now_us < end_us:
         await scene.hosts[0].shared.moments.snapshot.wait((end_us - scene.loop.now_us) / 1e6)
         for host in scene.hosts:
-            installs = host.alive and host.brain is not None and host.brain.installs()
+            installs = host.alive and host.core is not None and host.core.installs()
             if installs and not host.disk.crash_at_operation:
                 scene.note(f"n{host.machine} installs a snapshot, and is about to lose power")
                 await _power_lost_within(scene, host, _INSTALL_OPERATIONS)
@@ -178,7 +178,7 @@ async def clone(scene: Scene) -> None:
     so the copy is then removed.
     """
     host = scene.any_host()
-    if not host.ready or host.bereft or host.copies:
+    if not host.ready or host.may_lose_data or host.copies:
         return
     scene.note(f"the data directory of n{host.machine} is copied")
     copy = host.duplicate()
@@ -206,7 +206,7 @@ async def clone(scene: Scene) -> None:
 
 def _present(host: SimHost) -> bool:
     incarnation = host.incarnation
-    return host.ready and not host.bereft and incarnation is not None and not incarnation.paused
+    return host.ready and not host.may_lose_data and incarnation is not None and not incarnation.paused
 
 
 FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {

@@ -29,7 +29,7 @@ class Scene:
         self.trace: Trace = network.trace
         self.rng = rng
 
-    def with_chance(self, rng: Random) -> Scene:
+    def with_rng(self, rng: Random) -> Scene:
         """Return a scene on the same world for another fault."""
         return Scene(self.loop, self.hosts, self.network, self.options, rng)
 
@@ -52,26 +52,26 @@ class Scene:
     def leader(self) -> SimHost:
         """Return the machine that leads range 1, or a random one if there is no leader."""
         for host in self.hosts:
-            if host.ready and host.brain is not None and 1 in host.brain.leads():
+            if host.ready and host.core is not None and 1 in host.core.leads():
                 return host
         return self.any_host()
 
     def busiest(self) -> SimHost:
         """The machine that leads most ranges."""
-        ready = [host for host in self.hosts if host.ready and host.brain is not None]
+        ready = [host for host in self.hosts if host.ready and host.core is not None]
         if not ready:
             return self.any_host()
-        return max(ready, key=lambda host: len(host.brain.leads()) if host.brain is not None else 0)
+        return max(ready, key=lambda host: len(host.core.leads()) if host.core is not None else 0)
 
     def has_victim(self) -> bool:
         """Whether a machine has lost synced data."""
-        return any(host.bereft for host in self.hosts)
+        return any(host.may_lose_data for host in self.hosts)
 
     def victim(self) -> SimHost:
         """Choose the only machine of the run that may lose synced data."""
         assert not self.has_victim()
         chosen = self.any_host()
-        chosen.bereft = True
+        chosen.may_lose_data = True
         # If clocks break their bound, E may be about to be raised, which needs every member. A machine that returns as
         # a new node would then not be admitted (docs/known-limits.md).
         chosen.gone_for_good = self.rng.random() < 0.4 or not self.options.real_time_holds

@@ -35,7 +35,7 @@ class BackupActor:
         self._acts += 1
         try:
             if self._trace.counts["restored"] < _COPIES_MAX:
-                await self._there_and_back(rng, f"copy_{self._acts}")
+                await self._backup_and_restore(rng, f"copy_{self._acts}")
         except TxndbError as error:
             self._trace.counts[f"backup_{error.code}"] += 1
             if error.code.startswith(("XX", "58")):
@@ -43,7 +43,7 @@ class BackupActor:
         except ConnectionLostError:
             self._trace.counts["backup_lost"] += 1
 
-    async def _there_and_back(self, rng: Random, name: str) -> None:
+    async def _backup_and_restore(self, rng: Random, name: str) -> None:
         increment = f"BACKUP DATABASE defaultdb INTO LATEST IN '{name}'"
         for statement in (increment.replace("LATEST IN ", ""), *[increment] * rng.randrange(3)):
             await self._run(rng, statement)
@@ -79,11 +79,11 @@ class BackupActor:
         """Run a statement. If it begins a transaction, return all tables as that transaction sees them."""
         for _ in range(_GATEWAYS_TRIED):
             with suppress(ConnectionLostError):
-                return await self._at_one(rng, sql, database)
+                return await self._run_on_any_node(rng, sql, database)
             await asyncio.sleep(0.2)
         raise ConnectionLostError("no gateway has answered")
 
-    async def _at_one(self, rng: Random, sql: str, database: str) -> dict[str, list[Any]]:
+    async def _run_on_any_node(self, rng: Random, sql: str, database: str) -> dict[str, list[Any]]:
         ready = [host for host in self._hosts if host.ready]
         if not ready:
             raise ConnectionLostError("no node is ready")

@@ -19,13 +19,13 @@ from txndb.encoding.keys import KEY_MAX, META_END, TABLES, data_span, decode_dat
 from txndb.errors import TxndbError
 from txndb.ranges import api
 from txndb.sim.machine.host import SimHost
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.schedule import Schedule
 from txndb.sim.trace import Trace
 
 JOINS_MAX: Final = 2
 RANGES_MAX: Final = 8
-WISH_S: Final = 2.0
+PIN_S: Final = 2.0
 
 
 class Churn:
@@ -43,15 +43,15 @@ class Churn:
         """Start actions on schedule, without waiting for them."""
         while True:
             act = await self._schedule.next()
-            rng = self._schedule.chance(act)
+            rng = self._schedule.rng_for(act)
             self._trace.counts[f"fault_{act.kind}"] += 1
-            ready = [host.brain for host in self._hosts if host.ready and isinstance(host.brain, NodeBrain)]
+            ready = [host.core for host in self._hosts if host.ready and isinstance(host.core, NodeCore)]
             if act.kind == "join":
                 if self._trace.counts["fault_join"] <= JOINS_MAX:
                     self._add_host()
             elif ready:
-                brain = rng.choice([one for one in ready if one.leads()] or ready)
-                brain.begin(_attempt, ACTS[act.kind], brain.node, rng)
+                core = rng.choice([one for one in ready if one.leads()] or ready)
+                core.begin(_attempt, ACTS[act.kind], core.node, rng)
 
 
 async def _attempt(act: Callable[[Node, Random], Awaitable[None]], node: Node, rng: Random) -> None:
@@ -63,26 +63,26 @@ async def move(node: Node, rng: Random) -> None:
     """Move a range to other nodes."""
     leaders, members = list(node.store.leaders()), [member.node for member in node.all_members()]
     if leaders:
-        replica, wishes = rng.choice(leaders), node.placement.replicate_queue.wishes
-        wishes[replica.range_id] = tuple(
+        replica, pinned = rng.choice(leaders), node.placement.replicate_queue.pinned
+        pinned[replica.range_id] = tuple(
             rng.sample(members, min(len(members), len(replica.raft.config.voters)))
         )
         node.placement.on_news()
-        await asyncio.sleep(WISH_S)
-        wishes.pop(replica.range_id, None)
+        await asyncio.sleep(PIN_S)
+        pinned.pop(replica.range_id, None)
 
 
 async def merge(node: Node, rng: Random) -> None:
     """Make an existing range boundary mergeable, or split at a new mergeable one."""
     ranges = node.cache.descriptors()
-    fixed = [one.start for one in ranges if one.start and not one.loose]
+    fixed = [one.start for one in ranges if one.start and not one.mergeable]
     if fixed and rng.random() < 0.5:
         key = rng.choice(fixed)
         await node.sender.send(key, api.SetMergeable(key, True), node.sender.deadline_us())
     elif len(ranges) < RANGES_MAX:
         rows = list(node.engine.iterate(*data_span(TABLES if rng.random() < 0.8 else META_END, KEY_MAX)))
         if rows:
-            await node.growth.split(decode_data_key(rng.choice(rows)[0])[0], loose=True)
+            await node.split_queue.split(decode_data_key(rng.choice(rows)[0])[0], mergeable=True)
 
 
 async def decommission(node: Node, rng: Random) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, cast
 from txndb.errors import OutcomeUnknownError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
-from txndb.sim.machine.process import NodeBrain
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.options import WorldOptions
 from txndb.sim.trace import Trace
 from txndb.sql.session.api import CopyIn
@@ -169,7 +169,7 @@ class Feed:
 
 
 def _node_id(host: SimHost) -> int:
-    return cast(NodeBrain, host.brain).node.node
+    return cast(NodeCore, host.core).node.node
 
 
 async def _listen(session: Session) -> list[Any]:

@@ -99,8 +99,8 @@ class Operator:
                     running.result()
                 if running is None or running.done():
                     self._trace.counts[f"fault_{act.kind}"] += 1
-                    chance = self._schedule.chance(act)
-                    task = asyncio.get_running_loop().create_task(self._act(act.kind, chance))
+                    rng_for = self._schedule.rng_for(act)
+                    task = asyncio.get_running_loop().create_task(self._act(act.kind, rng_for))
                     self._busy[act.kind] = task
         finally:
             for task in self._busy.values():
@@ -144,24 +144,24 @@ class Operator:
             self._splits < SPLITS_MAX
             and host.ready
             and host.incarnation is not None
-            and host.brain is not None
+            and host.core is not None
         ):
             self._splits += 1
-            host.incarnation.spawn(host.brain.split_at_work(kind))
+            host.incarnation.spawn(host.core.split_at_work(kind))
 
     async def _transfer(self, rng: Random) -> None:
         host, draw = rng.choice(self._hosts), rng.randrange(1 << 32)
-        if host.ready and host.incarnation is not None and host.brain is not None:
-            host.incarnation.call_soon(host.brain.transfer_lease, draw)
+        if host.ready and host.incarnation is not None and host.core is not None:
+            host.incarnation.call_soon(host.core.transfer_lease, draw)
 
     async def _restart(self, rng: Random) -> None:
         await self._stop_and_start(rng.choice(self._hosts), then_power=rng.random() < 0.5)
 
     async def _upgrade(self, rng: Random) -> None:
         """Restart some of the nodes that run an earlier release with this one."""
-        old = [host for host in self._hosts if host.speaks < BINARY_VERSION]
+        old = [host for host in self._hosts if host.binary_version < BINARY_VERSION]
         for host in rng.sample(old, rng.randint(min(1, len(old)), len(old))):
-            host.speaks = BINARY_VERSION
+            host.binary_version = BINARY_VERSION
             await self._stop_and_start(host, then_power=False)
 
     async def _stop_and_start(self, host: SimHost, *, then_power: bool) -> None:

@@ -36,7 +36,7 @@ class Moment:
             timer.cancel()
 
 
-class Looks:
+class PollSchedule:
     """A polling schedule for a lasting condition. It polls at fixed intervals, but skips those in which the triggering
     event has not occurred. A condition with another cause, such as a node's start, is seen a little later."""
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from txndb.cluster.node import Node
 from txndb.cluster.placement.inventory import cover_all
-from txndb.cluster.policy import Stage
+from txndb.cluster.policy import DecommissionStage
 from txndb.limits import REPLICATION_FACTOR
 from txndb.raft.core import Raft
 from txndb.raft.types import KIND_CONFIG, Config, Entry, Role
@@ -59,7 +59,7 @@ def misplaced(nodes: list[Node], *, repairs: bool) -> str:
         return f"the ranges held do not cover each key once: {[(one.range_id, one.generation) for one in ranges]}"
     policy = max((node.policy for node in nodes), key=lambda one: one.version)
     running = {node.node for node in nodes}
-    staying = {one for one in running if policy.stage(one) is Stage.ACTIVE}
+    staying = {one for one in running if policy.stage(one) is DecommissionStage.ACTIVE}
     able = staying - policy.drained.keys()
     repairs = repairs and 2 * len(running) > len(nodes[0].all_members())
     for one in ranges:
@@ -68,7 +68,11 @@ def misplaced(nodes: list[Node], *, repairs: bool) -> str:
             return f"range {one.range_id} is held by {sorted(holders)}, and names {one.nodes()}"
         if repairs and len(holders & staying) < min(policy.default.num_replicas, len(able)):
             return f"range {one.range_id} is not repaired: {one.nodes()}"
-    leaving = {one: stage.name for one, stage in policy.stages.items() if stage is not Stage.DECOMMISSIONED}
+    leaving = {
+        one: stage.name
+        for one, stage in policy.stages.items()
+        if stage is not DecommissionStage.DECOMMISSIONED
+    }
     if repairs and leaving and len(able) >= policy.default.num_replicas:
         return f"nodes have not left: {leaving}"
     return ""

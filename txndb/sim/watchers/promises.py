@@ -28,15 +28,15 @@ from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
 from txndb.ranges import api
 from txndb.ranges.command import (
-    BoundCommand,
     Command,
     DecideCommand,
+    FixBoundCommand,
     IngestCommand,
     OnePhaseCommand,
     PrepareCommand,
 )
 from txndb.ranges.leaseholder import Handle, Leaseholder
-from txndb.ranges.outputs import Answer, MergeApplied, Output
+from txndb.ranges.outputs import MergeApplied, Output, SendResponse
 from txndb.ranges.replica import QUIESCE_TICKS, Replica
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
@@ -216,10 +216,10 @@ class WatchedReplica(Replica):
     def propose(self, command: Command) -> int:
         index = super().propose(command)
         holder = self.leaseholder
-        fixing = OnePhaseCommand | PrepareCommand | DecideCommand | IngestCommand | BoundCommand
+        fixing = OnePhaseCommand | PrepareCommand | DecideCommand | IngestCommand | FixBoundCommand
         staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # bounded afterwards
         if holder is not None and isinstance(command, fixing) and not staged:
-            at = command.bound if isinstance(command, PrepareCommand | BoundCommand) else command.at
+            at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
             # A decision's timestamp is the gateway's, and so is that of versions that are not yet readable.
             unseen = isinstance(command, IngestCommand) and command.versions
@@ -242,7 +242,7 @@ class WatchedReplica(Replica):
         """Inspect an output of the replica. An answer to a read is a promise."""
         if isinstance(output, MergeApplied):
             self._promises.on_merge(self.range_id, output.right.range_id)
-        if isinstance(output, Answer) and isinstance(output.response, api.Values | api.Rows):
+        if isinstance(output, SendResponse) and isinstance(output.response, api.Values | api.Rows):
             if self.leaseholder is not None:
                 self._promises.on_answer(self._name, self.leaseholder)
 

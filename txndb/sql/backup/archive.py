@@ -34,7 +34,7 @@ _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
 Index = tuple[int, int]
 """The ids of a table and of one of its indexes."""
-CATALOGUE: Final = (0, 0)
+CATALOG_INDEX: Final = (0, 0)
 """This pseudo-index marks the pages that hold descriptors and counters."""
 
 decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
@@ -56,7 +56,7 @@ class Location(Protocol):
     async def write(self, name: str, data: bytes) -> None:
         """Write a new file atomically and durably."""
 
-    async def aside(self, work: Callable[[], T]) -> T:
+    async def run_blocking(self, work: Callable[[], T]) -> T:
         """Run `work` outside the node's event loop."""
 
 
@@ -194,7 +194,9 @@ class Archive:
             if any(index in indexes for index in file.indexes):
                 name = backup.file_name(number)
                 data = await self._read(name)
-                for index, page in await self.location.aside(partial(_unpack, name, data, file.sha256)):
+                for index, page in await self.location.run_blocking(
+                    partial(_unpack, name, data, file.sha256)
+                ):
                     if index in indexes:
                         yield index, page
                 self.progress.bytes_done += file.size
@@ -205,8 +207,8 @@ class Archive:
             raise error
         self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
         for backup in backups:
-            async for _, page in self.pages(backup, {CATALOGUE, *backup.whole, *backup.continued}):
-                await self.location.aside(partial(decode_page, page))
+            async for _, page in self.pages(backup, {CATALOG_INDEX, *backup.whole, *backup.continued}):
+                await self.location.run_blocking(partial(decode_page, page))
 
 
 class BackupWriter:
@@ -229,9 +231,9 @@ class BackupWriter:
         if not pages:
             return
         location, files = self._archive.location, self._backup.files
-        data = await location.aside(lambda: zlib.compress(msgspec.msgpack.encode(pages), 1))
+        data = await location.run_blocking(lambda: zlib.compress(msgspec.msgpack.encode(pages), 1))
         await location.write(self._backup.file_name(len(files)), data)
-        checksum = await location.aside(partial(_checksum, data))
+        checksum = await location.run_blocking(partial(_checksum, data))
         files.append(DataFile(len(data), checksum, sorted({index for index, _ in pages})))
         self._archive.progress.bytes_done += len(data)
 

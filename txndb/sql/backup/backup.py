@@ -14,7 +14,15 @@ import msgspec
 
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.ids import Timestamp
-from txndb.sql.backup.archive import CATALOGUE, Archive, BackupWriter, Index, Manifest, Target, decode_page
+from txndb.sql.backup.archive import (
+    CATALOG_INDEX,
+    Archive,
+    BackupWriter,
+    Index,
+    Manifest,
+    Target,
+    decode_page,
+)
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
@@ -59,7 +67,7 @@ class BackupJob:
     async def run(self, base: Manifest | None, ranges: Ranges) -> None:
         backup, known = self._backup, {*base.whole, *base.continued} if base else set()
         parts = []
-        for index in await self._copy_catalogue():
+        for index in await self._copy_catalog():
             (backup.continued if index in known else backup.whole).append(index)
             start = index_prefix(*index)
             end = prefix_end(start)
@@ -72,7 +80,7 @@ class BackupJob:
             self._progress.parts_done += 1
         await self._writer.finish()
 
-    async def _copy_catalogue(self) -> list[Index]:
+    async def _copy_catalog(self) -> list[Index]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
         target = self._backup.target
         indexes: set[Index] = set()
@@ -94,6 +102,6 @@ class BackupJob:
                 ):  # only a cluster's backup restores logins
                     value = encode_descriptor(msgspec.structs.replace(found, verifier=""))
                 kept.append((key, at, value))
-            await self._writer.add(CATALOGUE, msgspec.msgpack.encode(kept))
+            await self._writer.add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
         await self._writer.end_file()
         return sorted(indexes)

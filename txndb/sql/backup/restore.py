@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix
 from txndb.errors import sql_error
-from txndb.sql.backup.archive import CATALOGUE, Archive, Index, Manifest, decode_page
+from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Index, Manifest, decode_page
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
 from txndb.sql.catalog.renumber import ids_in, renumbered
@@ -59,10 +59,10 @@ class RestoreJob:
         self._at = at
         self._system: dict[bytes, bytes] = {}
 
-    async def read_catalogue(self, virtual: VirtualSchemas) -> Catalog:
+    async def read_catalog(self, virtual: VirtualSchemas) -> Catalog:
         """Read the backup's catalog as of `at`."""
         then = _AsOf(self._at)
-        async for _, page in self._archive.pages(self._chain[-1], {CATALOGUE}):
+        async for _, page in self._archive.pages(self._chain[-1], {CATALOG_INDEX}):
             self._system |= {key: value for key, value in then.of(decode_page(page)) if value is not None}
         return await resolve_catalog(
             virtual,

@@ -56,7 +56,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     transaction_us: int = 0
     attempt: bytes = b""
     age: int = 0
-    patient: bool = False
+    no_wound: bool = msgspec.field(default=False, name="patient")
     asking: int = 0
     """The number of the session's outstanding lock request."""
     defining: bool = False
@@ -108,7 +108,7 @@ class ClusterActivity(msgspec.Struct):
                 ]
         victims = []
         for _, one in sorted(owners.items(), reverse=True):
-            if one.patient and one.asking and _leads_back(one.process_id, waits):
+            if one.no_wound and one.asking and _leads_back(one.process_id, waits):
                 victims.append(one.process_id)
                 waits[one.process_id] = []
         return victims

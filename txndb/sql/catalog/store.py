@@ -1,4 +1,4 @@
-"""Where descriptors live in the key space, how a catalogue is read, and what exists from the start.
+"""Where descriptors live in the key space, how a catalog is read, and what exists from the start.
 
 Under the system prefix: the version (a counter that every committed DDL raises), the id counter, one row a descriptor,
 one row a sequence's next value, and the spans whose data no descriptor names any more (left by DROP and TRUNCATE).
@@ -166,7 +166,7 @@ async def raise_version(txn: Txn) -> int:
     """Increment the catalog version, and return the new version."""
     (data,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
     if data is None:
-        raise InternalError("the catalogue has no version row: the cluster was not bootstrapped")
+        raise InternalError("the catalog has no version row: the cluster was not bootstrapped")
     version = decode_counter(data) + 1
     txn.put(VERSION_KEY, encode_counter(version))
     return version

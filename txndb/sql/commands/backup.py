@@ -257,7 +257,7 @@ async def _restore(session: Session, node: BackupStatement, archive: Archive, pa
         raise sql_error("0A000", f"the backup needs cluster version {last.cluster_version}")
     chain = await archive.chain(last)
     job = RestoreJob(archive, chain, at or last.at)
-    source = await job.read_catalogue(session.services.virtual)
+    source = await job.read_catalog(session.services.virtual)
 
     async def work(block: Block) -> None:
         c = await ddl_context(session, block, "RESTORE")

@@ -25,7 +25,7 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     """Return the context for DDL in the transaction of `block`."""
     txn = block.write_txn(what)
     # DDL locks whole tables, and would starve if it waited as READ COMMITTED writers do, without queueing.
-    txn.patient = False
+    txn.no_wound = False
     x = session.context.exec_context(block, await block.tracking_catalog(), ())
     return DdlContext(
         session.services.kv, txn, x, session.context.info, session.services.virtual, session.env

@@ -87,7 +87,7 @@ async def alter(
         _, start, end = span_of(catalog, session.context.info, node.table, node.kind)
     admin = session.services.admin
     if splits(node)[0].undo:
-        await admin.control.loosen(
+        await admin.control.unsplit(
             keys or [one.start for one in await admin.ranges(start, end) if one.start >= start]
         )
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, statement_name
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.commands import backup, cluster
@@ -67,7 +67,7 @@ class UtilityStatements:
         """Run one statement. `block` is the open transaction, if any."""
         handler = _HANDLERS.get(type(node))
         if handler is None:
-            raise FeatureNotSupportedError(f"{words_of(node)} is not supported yet", position=node.pos)
+            raise FeatureNotSupportedError(f"{statement_name(node)} is not supported yet", position=node.pos)
         writing = isinstance(node, _WRITING) and not (isinstance(node, ast.Copy) and node.direction == "TO")
         if writing and block is None and session.context.reads_only:
             what = STATEMENTS[type(node)].name if type(node) in STATEMENTS else "COPY FROM"

@@ -53,7 +53,7 @@ async def lock_tables(
         raise FeatureNotSupportedError(
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
         )
-    with txn.without_waiting() if node.nowait else nullcontext():
+    with txn.nowait_scope() if node.nowait else nullcontext():
         for table in tables:
             await _lock(txn, table, node.mode)
     return Result("LOCK TABLE")

@@ -114,7 +114,7 @@ async def rollback_to(
     await session.queries.drop_after(len(found.savepoints) - 1)
     await found.released()
     if found.txn is not None and not (session.queries.any_unfinished and found.reads_committed):
-        await found.txn.loosen(mark.locks)
+        await found.txn.downgrade_locks(mark.locks)
     return Result("ROLLBACK")
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error, words_of
+from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl import columns, constraints
@@ -65,7 +65,7 @@ async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> 
     handler = _ACTIONS.get(type(action))
     if handler is None:
         raise FeatureNotSupportedError(
-            f"ALTER TABLE: {words_of(action)} is not supported yet", position=action.pos
+            f"ALTER TABLE: {statement_name(action)} is not supported yet", position=action.pos
         )
     changed = await handler(c, table, action)
     if changed is not table:

@@ -484,12 +484,12 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
 async def _read_parents(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
     """Read the parent rows, and lock their ties so that they exist until the transaction ends."""
     await txn.get([tie_of(key) for key in keys], Lock.SHARED)
-    now = txn.glance()
+    now = txn.unlocked_view()
     found = await now.get(places)
     if now.timestamp is not None:
         txn.follow(now.timestamp)
     missing = [place for place, value in zip(places, found, strict=True) if value is None]
-    if not missing or txn.patient:
+    if not missing or txn.no_wound:
         return found
     again = dict(zip(missing, await _read_missing(missing, txn), strict=True))
     return [again.get(place, value) for place, value in zip(places, found, strict=True)]

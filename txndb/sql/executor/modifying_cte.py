@@ -20,8 +20,8 @@ class CteWriteBuffer:
 
     def __init__(self, txn: Txn) -> None:
         self._txn = txn
-        self.glance, self.claim, self.lock = txn.glance, txn.claim, txn.lock
-        self.patient, self.without_waiting = txn.patient, txn.without_waiting
+        self.unlocked_view, self.claim, self.lock = txn.unlocked_view, txn.claim, txn.lock
+        self.no_wound, self.nowait_scope = txn.no_wound, txn.nowait_scope
         self._log: list[tuple[bytes, bytes | None]] = []
         self._written: dict[bytes, bytes | None] = {}
 

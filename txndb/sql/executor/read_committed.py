@@ -27,12 +27,12 @@ class StatementView:
 
     def __init__(self, txn: Txn) -> None:
         self.txn = txn
-        self._glance = txn.glance(at_once=True)
+        self._unlocked = txn.unlocked_view(at_once=True)
         self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
         """The keys and values that were read with a lock, while `choose` runs."""
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
-        values = await self._glance.get(keys)
+        values = await self._unlocked.get(keys)
         if lock:
             self._want(
                 [(key, value) for key, value in zip(keys, values, strict=True) if value is not None], lock
@@ -49,14 +49,14 @@ class StatementView:
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        async for pairs in self._glance.scan(start, end, limit=limit, reverse=reverse, program=program):
+        async for pairs in self._unlocked.scan(start, end, limit=limit, reverse=reverse, program=program):
             if lock:
                 self._want(pairs, lock)
             yield pairs
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Pushdown is possible in spans that the transaction has not written to."""
-        return self._glance.can_push_down(start, end)
+        return self._unlocked.can_push_down(start, end)
 
     def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
         if self._wanted is None:
@@ -80,10 +80,10 @@ class StatementView:
                         # Compare values, because timestamps can mislead if a clock is wrong (rule T5).
                         same &= await self._locked(keys, lock) == list(map(seen.get, keys))
                         held[lock].update(keys)
-                if same and txn.newest_locked <= (self._glance.timestamp or 0):
+                if same and txn.newest_locked <= (self._unlocked.timestamp or 0):
                     return rows
                 txn.rollback_to(mark)  # functions may have written
-                self._glance = txn.glance(at_once=True)
+                self._unlocked = txn.unlocked_view(at_once=True)
         finally:
             self._wanted = outer
 
@@ -92,7 +92,7 @@ class StatementView:
         if lock is not Lock.KEY_SHARE:
             return await self.txn.get(keys, lock)
         await self.txn.get([tie_of(key) for key in keys], Lock.SHARED)
-        return await self.txn.glance(at_once=True).get(keys)
+        return await self.txn.unlocked_view(at_once=True).get(keys)
 
 
 def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Iterator[list[bytes]]:

@@ -272,7 +272,7 @@ class CallStack:
                     and block.txn is not None
                     and not self.session.queries.any_unfinished
                 ):
-                    wait(block.txn.loosen(locks))
+                    wait(block.txn.downgrade_locks(locks))
                 return error
 
     @contextmanager

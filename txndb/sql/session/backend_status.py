@@ -69,17 +69,17 @@ class BackendStatus:
         )
         if block is not None and (txn := block.txn) is not None:
             made.transaction_us, made.attempt, made.age = physical_us(txn.start), txn.attempt, txn.age[0]
-            made.patient, made.asking = txn.patient, txn.asking
+            made.no_wound, made.asking = txn.no_wound, txn.asking
             made.defining = block.own_ddl and block is not self._transactions.current
         elif block is not None:
             made.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
         return made
 
-    def patient_request(self) -> tuple[bytes, int] | None:
+    def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
         block = self._block()
         txn = block.txn if block is not None else None
-        return (txn.attempt, txn.asking) if txn is not None and txn.patient and txn.asking else None
+        return (txn.attempt, txn.asking) if txn is not None and txn.no_wound and txn.asking else None
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""

@@ -210,7 +210,7 @@ class Block:
             self.reads_committed = (
                 level in WEAK_LEVELS and self.services.kv.version_in_use >= Since.READ_COMMITTED
             )
-            self.txn.patient = self.reads_committed
+            self.txn.no_wound = self.reads_committed
 
     def set_read_only(self, read_only: bool) -> None:
         """Set READ ONLY or READ WRITE after a query or a savepoint. Raise 25001 where PostgreSQL refuses it."""
@@ -321,7 +321,7 @@ class Block:
         """Record the read set of a plan that is about to run, or that failed to bind. Raise `CatalogOutdatedError` if
         the caller must `renew` and plan again."""
         if not self.may_use(uses):
-            raise CatalogOutdatedError("the catalogue changed before the statement ran")
+            raise CatalogOutdatedError("the catalog changed before the statement ran")
 
     async def _unlocked(self, waiting: Awaitable[CatalogLease]) -> CatalogLease:
         """Wait for a lease while DDL commits. The lock timeout applies, as for any other lock wait."""
@@ -329,7 +329,7 @@ class Block:
             async with asyncio.timeout(self.lock_wait_us / 1e6 if self.lock_wait_us else None):
                 return await waiting
         except TimeoutError:
-            raise LockTimeoutError(detail="It waited for the catalogue, which is being changed.") from None
+            raise LockTimeoutError(detail="It waited for the catalog, which is being changed.") from None
 
     def check_lease(self) -> None:
         """Check, before returning any data, that a snapshot's timestamp lies within its lease (rules D1, S2)."""
@@ -344,10 +344,10 @@ class Block:
         at = self.snapshot.timestamp
         if at is None:
             if self.lease.is_outdated():
-                raise CatalogOutdatedError("the catalogue changed while the statement ran")
+                raise CatalogOutdatedError("the catalog changed while the statement ran")
             return
         if not self.lease.not_before <= at <= self.lease.not_after:
-            raise RetryError("the catalogue changed while the statement ran")
+            raise RetryError("the catalog changed while the statement ran")
         self.lease.note_use(at)
 
     def check_not_ended(self) -> None:
@@ -359,7 +359,7 @@ class Block:
         newest = self.txn.newest if self.txn is not None else Timestamp(0)
         if not self.lease.is_usable() or newest >= self.lease.not_after:
             raise RetryError(
-                "the transaction outlived its catalogue lease", hint="Replay the whole transaction."
+                "the transaction outlived its catalog lease", hint="Replay the whole transaction."
             )
 
     async def true_error(self, error: TxndbError) -> TxndbError:

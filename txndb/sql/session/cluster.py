@@ -36,11 +36,11 @@ class ClusterControl(Protocol):
     async def alter_node(self, node: int, action: str) -> None:
         """Start to drain, decommission or recommission a node."""
 
-    async def loosen(self, keys: Sequence[bytes]) -> None:
+    async def unsplit(self, keys: Sequence[bytes]) -> None:
         """Let the ranges that begin at these keys be merged away."""
 
     def follower_timestamp(self) -> Timestamp:
         """Return a timestamp that is closed on followers."""
 
-    async def newest_nearby(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
+    async def newest_follower_ts(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
         """The newest timestamp at which these keys can be read without a leaseholder."""

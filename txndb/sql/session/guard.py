@@ -66,7 +66,7 @@ class Guard:
         timer = None
         waits = self._context.waits
         if waits.statement_s or waits.transaction_s:
-            bound = self.running_bound(since_s)
+            bound = self.running_timeout(since_s)
             if bound is not None:
                 loop = asyncio.get_running_loop()
                 timer = loop.call_later(max(bound[0], 0.0), self.interrupt, bound[1])
@@ -93,12 +93,12 @@ class Guard:
             if timer is not None:
                 timer.cancel()
 
-    def running_bound(self, since_s: float = 0.0) -> Bound | None:
+    def running_timeout(self, since_s: float = 0.0) -> Bound | None:
         """Return the time left and the timeout error for a statement that began at loop time `since_s` (0: now)."""
         running_s = asyncio.get_running_loop().time() - since_s if since_s else 0.0
         return self._context.waits.running(running_s, self._transaction_s())
 
-    def idle_bound(self) -> Bound | None:
+    def idle_timeout(self) -> Bound | None:
         """Return how long the session may stay idle, and the timeout error."""
         waits = self._context.waits
         if not waits.bounds_silence:

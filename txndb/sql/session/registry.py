@@ -31,7 +31,7 @@ class RegisteredSession(Protocol):
     def state(self) -> SessionState:
         """Report the session's current activity."""
 
-    def patient_request(self) -> tuple[bytes, int] | None:
+    def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
 
     def interrupt(self, error: TxndbError) -> None:
@@ -83,7 +83,7 @@ class Sessions:
     def somebody_is_stuck(self) -> bool:
         """Return whether a READ COMMITTED lock request has waited since the last call, about a second ago."""
         before = self._waiting
-        self._waiting = {one: request for one in self.here if (request := one.patient_request())}
+        self._waiting = {one: request for one in self.here if (request := one.no_wound_request())}
         return any(before.get(one) == request for one, request in self._waiting.items())
 
     async def end_deadlocks(self) -> None:
@@ -92,7 +92,7 @@ class Sessions:
         survey = await self.survey()
         victims = survey.deadlocked()
         for one, request in waiting.items():
-            if one.process_id in victims and one.patient_request() == request:
+            if one.process_id in victims and one.no_wound_request() == request:
                 others = ", ".join(map(str, survey.blocking()[one.process_id]))
                 detail = f"Process {one.process_id} waits for a row; blocked by process {others}."
                 one.interrupt(sql_error("40P01", "deadlock detected", detail=detail))

@@ -34,7 +34,7 @@ class QueryRunner:
     """Runs the queries and DML of one session."""
 
     def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
-        self.gives_long_answers = False
+        self.streams_results = False
         """Whether the caller accepts streamed results (`Result.rest`)."""
         self._guard = guard
         self._planner = planner
@@ -50,7 +50,7 @@ class QueryRunner:
             block.must_be_newest = attempt > 0
             rest = None
             try:
-                result = await self.run(block, source, params, self.gives_long_answers)
+                result = await self.run(block, source, params, self.streams_results)
                 rest = result.rest
                 if rest is None:
                     block.grant_wishes()

@@ -1,4 +1,4 @@
-"""What all sessions of a node share: the key space, catalogue leases, plan and syntax caches, clock and chance."""
+"""What all sessions of a node share: the key space, catalog leases, plan and syntax caches, clock and chance."""
 
 from __future__ import annotations
 

@@ -127,9 +127,9 @@ class Session:
             return
         self.notices.append(Notice(severity, sqlstate, message, detail, hint))
 
-    def idle_bound(self) -> Bound | None:
+    def idle_timeout(self) -> Bound | None:
         """Return how long the session may stay idle, and the timeout error."""
-        return self.guard.idle_bound()
+        return self.guard.idle_timeout()
 
     def cancel(self) -> None:
         """Cancel the running statement with 57014 from another task, unless its commit was already sent."""
@@ -139,10 +139,10 @@ class Session:
         """Record the client's address and the callback for termination by another session."""
         self.presence.client, self.presence.on_end = client, on_end
 
-    def give_long_answers(self) -> None:
+    def enable_streaming(self) -> None:
         """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close
         before its next request."""
-        self.runner.gives_long_answers = True
+        self.runner.streams_results = True
 
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
@@ -198,7 +198,7 @@ class Session:
                 return await self.utilities.run(self, node, source, params, block)
             read_only = isinstance(node, ast.Query) and not node.locking
         if block is not None:
-            return await self.runner.run(block, source, params, self.runner.gives_long_answers)
+            return await self.runner.run(block, source, params, self.runner.streams_results)
         if read_only or self.context.reads_only:
             return await self.runner.read(source, params)
         return await self.transactions.autocommit(lambda own: self.runner.run(own, source, params))

@@ -21,7 +21,7 @@ from txndb.sql.system.views import extension_oid
 PG_NAMESPACE: Final = 2615
 PG_DATABASE: Final = 1262
 PG_AUTHID: Final = 1260
-_CATALOGUES: Final = {
+_SYSTEM_CATALOGS: Final = {
     "pg_class": PG_CLASS,
     "pg_namespace": PG_NAMESPACE,
     "pg_constraint": PG_CONSTRAINT,
@@ -42,7 +42,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
     for found in catalog.relations(database_id):
         yield (PG_CLASS, found.id, 0), found.comment
         if isinstance(found, TableDesc | ViewDesc):
-            yield from (((_CATALOGUES["pg_trigger"], t.id, 0), t.comment) for t in found.triggers)
+            yield from (((_SYSTEM_CATALOGS["pg_trigger"], t.id, 0), t.comment) for t in found.triggers)
             for column in found.columns:
                 yield (PG_CLASS, found.id, column.position + 1), column.comment
         if isinstance(found, TableDesc):
@@ -62,7 +62,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
     for function in catalog.functions(database_id):
         yield (PG_PROC, function.id, 0), function.comment
     for name, text in getattr(catalog.by_id(database_id), "extension_comments", ()):
-        yield (_CATALOGUES["pg_extension"], extension_oid(name), 0), text
+        yield (_SYSTEM_CATALOGS["pg_extension"], extension_oid(name), 0), text
     for schema in catalog.schemas(database_id):
         # Without PostgreSQL's default comment on public, restoring a dump there would remove it.
         yield (
@@ -87,12 +87,12 @@ def pg_shdescription(view: View) -> Iterator[Row]:
             yield {"objoid": database.id, "classoid": PG_DATABASE, "description": database.comment}
 
 
-def _of_object(context: CatalogContext, oid: int, catalogue: str | None = None) -> str | None:
-    wanted = _CATALOGUES.get(catalogue) if catalogue is not None else None
-    if catalogue is not None and wanted is None:
+def _of_object(context: CatalogContext, oid: int, catalog_name: str | None = None) -> str | None:
+    wanted = _SYSTEM_CATALOGS.get(catalog_name) if catalog_name is not None else None
+    if catalog_name is not None and wanted is None:
         return None
-    by_catalogue = _by_oid(context.catalog, context.info.database_id).get(oid, {})
-    return by_catalogue.get(wanted) if wanted is not None else next(iter(by_catalogue.values()), None)
+    by_catalog = _by_oid(context.catalog, context.info.database_id).get(oid, {})
+    return by_catalog.get(wanted) if wanted is not None else next(iter(by_catalog.values()), None)
 
 
 def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[int, str]]:
@@ -117,9 +117,9 @@ def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:
     return next((c.comment for c in columns if c.position + 1 == number and c.comment), None)
 
 
-def _of_shared(context: CatalogContext, oid: int, catalogue: str) -> str | None:
+def _of_shared(context: CatalogContext, oid: int, catalog_name: str) -> str | None:
     found = by_oid(context, oid)
-    kind = {"pg_database": DatabaseDesc, "pg_authid": RoleDesc}.get(catalogue)
+    kind = {"pg_database": DatabaseDesc, "pg_authid": RoleDesc}.get(catalog_name)
     return found.comment or None if found is not None and type(found) is kind else None
 
 

@@ -1,4 +1,4 @@
-"""information_schema: the SQL standard's view of the same catalogue.
+"""information_schema: the SQL standard's view of the same catalog.
 
 System schemas are listed too, as in PostgreSQL; what is not supported (views, routines, domains) has no rows.
 Reference: ISO/IEC 9075-11.

@@ -64,11 +64,11 @@ def _no_clock() -> int:
 
 
 def _no_random() -> float:
-    raise InternalError("this evaluation context has no source of chance")
+    raise InternalError("this evaluation context has no source of randomness")
 
 
 def _no_random_bytes(count: int) -> bytes:
-    raise InternalError(f"this evaluation context has no source of chance ({count} bytes asked)")
+    raise InternalError(f"this evaluation context has no source of randomness ({count} bytes asked)")
 
 
 class EvalContext:

@@ -71,9 +71,11 @@ class DeleteData(msgspec.Struct, frozen=True, tag=True):
 Action = CompleteReset | SetTruncation | RaiseCommit | DeleteData
 
 
-def reconcile(log: RaftLog, applied: Mapping[int, AppliedState], hollow: Container[int] = ()) -> list[Action]:
+def reconcile(
+    log: RaftLog, applied: Mapping[int, AppliedState], uninitialized: Container[int] = ()
+) -> list[Action]:
     """Return the repairs to make, by range id. The engine must be synced (P4). Raises `CorruptionError` if the log and
-    the engine contradict each other. `hollow` holds the ranges whose state was discarded on purpose (G8)."""
+    the engine contradict each other. `uninitialized` holds the ranges whose state was discarded on purpose (G8)."""
     actions: list[Action] = []
     known = dict(log.replicas())
     tombstones = log.tombstones()
@@ -89,7 +91,7 @@ def reconcile(log: RaftLog, applied: Mapping[int, AppliedState], hollow: Contain
             actions += _reconcile_replica(log.replica(range_id, log_replica_id), state)
     for range_id, replica_id in known.items():
         replica = log.replica(range_id, replica_id)
-        if replica.truncation[0] > 0 and range_id not in hollow:
+        if replica.truncation[0] > 0 and range_id not in uninitialized:
             raise CorruptionError(
                 f"range {range_id}: the raft log begins after {replica.truncation[0]}, but the store has no data of it"
             )

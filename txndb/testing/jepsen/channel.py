@@ -63,7 +63,7 @@ class DriverChannel:
             ((host, port),),
             database=database,
             connect_timeout_s=CONNECT_TIMEOUT_S,
-            protection=TlsOptions.of(tls or {}),
+            tls=TlsOptions.of(tls or {}),
         )
         return cls(await TcpDialer(target).open({}, AsyncioWaiter()), rng.random() < 0.5)
 

@@ -52,6 +52,6 @@ async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | 
         end = prefix_end(start)
         if not txn.can_push_down(start, end):  # the transaction has written there
             return None
-        if [batch async for batch in txn.glance().scan(start, end, limit=1)]:
+        if [batch async for batch in txn.unlocked_view().scan(start, end, limit=1)]:
             return None
     return BulkLoader(kv, txn, target)

@@ -160,7 +160,7 @@ class CopyFrom:
 
     def bound(self) -> Bound | None:
         """Return how long to wait for the next data, and the error to raise after that."""
-        return self.session.guard.running_bound(self.since_s)
+        return self.session.guard.running_timeout(self.since_s)
 
     async def write(self, chunk: bytes) -> None:
         """Take a chunk; errors end the COPY and fail its transaction."""

@@ -68,7 +68,7 @@ def _objects(c: DdlContext, node: Grant) -> Iterator[Owned]:
             yield find_routine(c, node.kind, name, or_aggregate=True)
         elif _is_of_system(c, node, name):
             raise FeatureNotSupportedError(
-                "rights on the system's objects cannot be changed", position=name.pos
+                "privileges on the system's objects cannot be changed", position=name.pos
             )
         elif node.in_schemas:
             yield from _all_in(c, node, name.name)
@@ -187,7 +187,7 @@ class _Change:
 
 
 async def grant(c: DdlContext, node: Grant) -> str:
-    c.needs("changes of rights", node.pos)
+    c.needs("changes of privileges", node.pos)
     if node.grantor is not None and find_role(c, node.grantor).id != c.info.role_id:
         raise sql_error("0A000", "grantor must be current user")
     objects = list(_objects(c, node))
@@ -208,7 +208,7 @@ def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
 
 
 async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
-    c.needs("changes of rights", node.pos)
+    c.needs("changes of privileges", node.pos)
     kind, change = _kind(node.change), _Change(c, node.change)
     if any(one.columns for one in node.change.privileges):
         raise sql_error("0LP01", "default privileges cannot be set for columns")

@@ -33,7 +33,7 @@ def _everything(c: DdlContext) -> list[Owned]:
 
 
 async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
-    c.needs("changes of rights", node.pos)
+    c.needs("changes of privileges", node.pos)
     ids = {find_role(c, name).id for name in node.roles}
     heir = None if node.heir is None else find_role(c, node.heir)
     verb = "drop" if heir is None else "reassign"

@@ -81,7 +81,7 @@ class LockRows(Operator):
     def _to_claim(self, x: ExecContext) -> list[Target]:
         """The tables whose scans do not lock their rows themselves."""
         return [
-            target for target in self.targets if not target.nowait or (x.txn is not None and x.txn.patient)
+            target for target in self.targets if not target.nowait or (x.txn is not None and x.txn.no_wound)
         ]
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
@@ -106,7 +106,7 @@ class LockRows(Operator):
         self, x: ExecContext, txn: Txn, targets: list[Target], count: int | None
     ) -> tuple[Rows, bool]:
         """Run the input once; return the rows that are now locked, and whether a chosen row had changed."""
-        view = txn.glance(at_once=True)
+        view = txn.unlocked_view(at_once=True)
         kept: Rows = []
         changed = False
         if count == 0:

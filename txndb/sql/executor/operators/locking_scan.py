@@ -84,7 +84,7 @@ class ScanLocking:
 
     def context(self, x: ExecContext) -> ExecContext:
         """The statement's context with the view for this scan."""
-        if x.txn is not None and (self.policy == "BLOCK" or (self.policy == "NOWAIT" and not x.txn.patient)):
+        if x.txn is not None and (self.policy == "BLOCK" or (self.policy == "NOWAIT" and not x.txn.no_wound)):
             return x.with_view(_LockingView(self, x.view, x.txn))
         if x.unlocked is None:
             raise InternalError("rows are chosen for a lock that no operator takes")
@@ -119,7 +119,7 @@ class _LockingView:
             yield
             return
         try:
-            with self._txn.without_waiting():
+            with self._txn.nowait_scope():
                 yield
         except LockTimeoutError:
             raise row_is_locked(self._locking.table) from None

@@ -65,7 +65,7 @@ async def query_timestamp(
     if oldest is None:
         return as_of_timestamp(services, env, node, params)
     spans = [(prefix, prefix_end(prefix)) for prefix in (SYSTEM, *map(table_prefix, tables))]
-    return _not_below(oldest, await services.admin.control.newest_nearby(spans), services)
+    return _not_below(oldest, await services.admin.control.newest_follower_ts(spans), services)
 
 
 def leaves_choice(node: ast.Expr) -> bool:
@@ -82,9 +82,9 @@ def follower_function(services: SqlServices) -> CatalogFunction:
     return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ.oid, at)
 
 
-def _not_below(oldest: Timestamp, nearby: Timestamp, services: SqlServices) -> Timestamp:
-    """Return `nearby`, or the present if that is too old, because the leaseholders must then be asked anyway."""
-    return nearby if nearby >= oldest else make_timestamp(services.wall_us())
+def _not_below(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
+    """Return `follower_ts`, or the present if that is too old, because the leaseholders must then be asked anyway."""
+    return follower_ts if follower_ts >= oldest else make_timestamp(services.wall_us())
 
 
 def _is_call(node: ast.Expr, name: str, count: int) -> TypeGuard[ast.FunctionCall]:

@@ -1,4 +1,4 @@
-"""What a transaction uses of the catalogue, and what a change touches (rule D9)."""
+"""What a transaction uses of the catalog, and what a change touches (rule D9)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _table(table_id: int, name: str) -> TableDesc:
 
 
 def _read_anew(catalog: Catalog) -> Catalog:
-    """The same catalogue from other bytes."""
+    """The same catalog from other bytes."""
     found = [decode_descriptor(encode_descriptor(d)) for d in catalog.descriptors.values()]
     return Catalog(catalog.version + 1, found)
 
@@ -84,7 +84,7 @@ def test_dependents_follow_changes_and_conflict_only_with_related_ddl() -> None:
     assert not conflicts(other.id, [v])
 
 
-def test_own_ddl_is_the_same_change_of_a_newer_catalogue() -> None:
+def test_own_ddl_is_the_same_change_of_a_newer_catalog() -> None:
     before = Catalog(1, [_table(100, "t"), _table(200, "other")])
     own = before.with_changes([_table(300, "mine")], [100])
     after = Catalog(2, [_table(100, "t"), _table(400, "new")])

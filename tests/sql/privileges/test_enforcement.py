@@ -81,7 +81,7 @@ def test_what_was_prepared_loses_its_right(keeper, ann):
     assert all(is_denied(ann, sql) for sql in statements)
 
 
-def test_the_past_is_read_by_the_rights_of_today(root, keeper, ann):
+def test_the_past_is_read_by_the_privileges_of_today(root, keeper, ann):
     keeper.execute("CREATE VIEW w AS TABLE t; CREATE TABLE gone (k int); GRANT SELECT ON w, gone TO ann")
     then = f"AS OF SYSTEM TIME '{rows(root, 'SELECT now()')[0][0]}'"
     assert rows(ann, f"SELECT k FROM t {then}") == [(1,), (2,)]
@@ -217,7 +217,7 @@ def test_a_namesake_of_ones_own_gives_no_right(keeper, ann):
     assert rows(keeper, "TABLE w") == [(1,), (2,)]
 
 
-def test_a_kept_text_does_not_open_a_schema(keeper, ann):
+def test_a_stored_definition_does_not_open_a_schema(keeper, ann):
     ann.execute("CREATE FUNCTION f(int = 1) RETURNS int IMMUTABLE RETURN 1")
     for sql in (
         "ALTER TABLE t ALTER k SET DEFAULT ann.f()",
@@ -233,7 +233,7 @@ def test_a_kept_text_does_not_open_a_schema(keeper, ann):
         assert is_denied(keeper, sql), sql
 
 
-def test_upkeep_runs_functions_as_the_owner(root, ann):
+def test_maintenance_runs_functions_as_the_owner(root, ann):
     ann.execute(
         "CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT count(*) FROM pg_authid';"
         "CREATE TABLE u AS SELECT 1 AS k; CREATE MATERIALIZED VIEW m AS SELECT f(1) WITH NO DATA"

@@ -76,7 +76,7 @@ def test_nodes_that_stop_together_do_not_pass_their_leases_to_and_fro():
     world = PlaceWorld(3)
     nodes = world.running()
     for host in world.hosts:
-        host.brain.begin(host.brain.node.drain)
+        host.core.begin(host.core.node.drain)
     world.wait(3)
     assert sum(node.store.elections_won for node in nodes) <= 3
 

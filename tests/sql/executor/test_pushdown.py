@@ -55,7 +55,7 @@ async def _rows(session: Session, sql: str) -> list[str]:
     return sorted(map(repr, (await session.execute(sql)).rows))
 
 
-def test_digests_give_what_single_rows_give(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pushed_down_scans_give_what_single_rows_give(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         session = await _session()
         digested = [await _rows(session, sql) for sql in QUERIES]

@@ -1,4 +1,4 @@
-"""What garbage must leave as it was: a table with rows and an index, and the catalogue of its database."""
+"""What garbage must leave as it was: a table with rows and an index, and the catalog of its database."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ class _Addressed(msgspec.Struct, frozen=True, array_like=True):
 class AskingNode(Protocol):
     """The part of a node that `MemberCalls` uses."""
 
-    body: Environment
+    env: Environment
     node: NodeId
     cluster_id: bytes
 
@@ -61,7 +61,7 @@ class MemberCalls:
         if not address or node.version_in_use < Since.MEMBER_CALLS:
             return None
         try:
-            said = await node.body.transport.call(address, METHOD, payload, TIMEOUT_US)
+            said = await node.env.transport.call(address, METHOD, payload, TIMEOUT_US)
             return msgspec.msgpack.decode(said, type=answer)
         except (TxndbError, msgspec.DecodeError):
             return None

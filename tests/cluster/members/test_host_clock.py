@@ -14,8 +14,8 @@ from txndb.cluster.members.host_clock import METHOD
 from txndb.cluster.node import Node
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId
-from txndb.sim.machine.host import Parts, SimBody
-from txndb.sim.machine.process import NodeBrain, open_node
+from txndb.sim.machine.host import Parts, SimEnvironment
+from txndb.sim.machine.process import NodeCore, open_node
 
 UNSYNCHRONISED_US = 1 << 62
 
@@ -23,12 +23,12 @@ UNSYNCHRONISED_US = 1 << 62
 def _parts_on(host_id: str) -> Parts:
     """A node that finds itself on this host."""
 
-    async def open_brain(body: SimBody) -> NodeBrain:
-        node = await open_node(body)
+    async def open_core(env: SimEnvironment) -> NodeCore:
+        node = await open_node(env)
         node.options = msgspec.structs.replace(node.options, host_id=host_id)
-        return NodeBrain(node, body)
+        return NodeCore(node, env)
 
-    return Parts(open_brain)
+    return Parts(open_core)
 
 
 def _start(world: LeaseWorld, number: int, host_id: str, kernel_us: int = UNSYNCHRONISED_US) -> AutoClock:
@@ -76,8 +76,8 @@ def test_t1_a_moved_node_serves_nobody_while_the_bound_cannot_be_raised() -> Non
     _start(world, 3, "elsewhere", 8_000).jump(2_000)
     world.wait(10.0)
     assert not world.hosts[2].ready
-    brain = world.hosts[2].brain
-    assert brain is None or (isinstance(brain, NodeBrain) and not brain.node.clock.within_bound())
+    core = world.hosts[2].core
+    assert core is None or (isinstance(core, NodeCore) and not core.node.clock.within_bound())
     assert world.node(2).clock.latest_bound_us == 0
     assert world.at(2, "SELECT 1") == [(1,)]
     world.hosts[0].start()

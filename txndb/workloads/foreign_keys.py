@@ -23,12 +23,12 @@ _CHANGES: Final = (
     "DELETE FROM parents WHERE k = $1",
 )
 _ACTIONS: Final = ("", "ON DELETE CASCADE", "ON DELETE SET NULL", "DEFERRABLE INITIALLY DEFERRED")
-_MADE_ANEW: Final = 0.1
+_RECREATE_SHARE: Final = 0.1
 _SLOW: Final = 0.5
 _PAUSE_S: Final = 0.2
 
 
-class Kin:
+class ForeignKeyTables:
     """The tables and their operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
@@ -45,8 +45,8 @@ class Kin:
 
     async def change(self, client: SqlClient) -> None:
         """Insert a row, delete a parent, reparent a child, or recreate the constraint."""
-        if self.rng.random() < _MADE_ANEW:
-            await self._make_anew(client)
+        if self.rng.random() < _RECREATE_SHARE:
+            await self._recreate(client)
             return
         self._children += 1
         sql, parent, child = self.rng.choice(_CHANGES), self.rng.randrange(_PARENTS), self._children
@@ -69,7 +69,7 @@ class Kin:
 
         await client.operation("kin", None, values, perform)
 
-    async def _make_anew(self, client: SqlClient) -> None:
+    async def _recreate(self, client: SqlClient) -> None:
         action = self.rng.choice(_ACTIONS)
 
         async def anew() -> None:

@@ -28,7 +28,7 @@ def _little(monkeypatch: pytest.MonkeyPatch) -> None:
 async def _session() -> tuple[Database, Session]:
     db = Database()
     session = await db.session()
-    session.give_long_answers()
+    session.enable_streaming()
     await session.execute("CREATE TABLE t (a int PRIMARY KEY)")
     await session.execute(f"INSERT INTO t SELECT g FROM generate_series(1, {COUNT}) g")
     return db, session
