@@ -47,6 +47,8 @@ class Since:
 
     RESOLVED_DEFINITIONS: Final = 5
     """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
+    VIRTUAL_INDEX_COLUMNS: Final = 5
+    """An index stores the values of its expressions, instead of the table's rows."""
     CATALOG_CHANGE_LOG: Final = 5
     """A DDL logs the ids that it changed, so that other nodes read only those descriptors."""
     DATABASE_DETAILS: Final = 5

@@ -12,7 +12,9 @@ from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.executor.table import TableCodec
+from txndb.sql.executor.writer import read_index_values
 from txndb.sql.session.session import Session
+from txndb.txn.api import Lock
 
 STATEMENTS = (
     "INSERT INTO t VALUES ({a}, {b}, '{c}') ON CONFLICT DO NOTHING",
@@ -47,6 +49,13 @@ async def _check_indexes(db: Database) -> int:
     primary = await _entries(db, codec.primary.start, codec.primary.end)
     stored = [codec.decode(v) for v in primary.values()]
     assert list(primary) == [codec.key_of(r) for r in stored]
+    if codec.index_values:
+        txn = db.kv.begin()
+        stored = await read_index_values(codec, txn, stored, Lock.SHARED)
+        await txn.rollback()
+    for values in codec.index_values:
+        wanted = dict(pair for row in stored for pair in values.keys(row).items())
+        assert await _entries(db, values.prefix, prefix_end(values.prefix)) == wanted
     for index in codec.secondary:
         wanted = dict(codec.entry(index, r) for r in stored if index.holds(r))
         assert await _entries(db, index.start, index.end) == wanted
@@ -62,6 +71,13 @@ MORE_INDEXES = (
     "ALTER TABLE t ADD UNIQUE (b, c, a) DEFERRABLE",
     "ALTER TABLE t ADD COLUMN g int GENERATED ALWAYS AS (a + b) STORED UNIQUE",
 )
+LATER_CHANGES = (
+    "CREATE INDEX ON t ((a + b)) WHERE b < 9",
+    "CREATE INDEX CONCURRENTLY ON t (upper(c), b) WHERE a > 3",
+    "ALTER TABLE t ADD COLUMN later int DEFAULT 7",
+    "ALTER TABLE t ALTER c TYPE varchar(9) USING c || ''",
+    "REINDEX TABLE t",
+)
 
 
 @pytest.mark.parametrize("seed", range(16))
@@ -74,7 +90,10 @@ def test_indexes_follow_random_changes(seed: int) -> None:
         draw = random.Random(seed)
         for sql in draw.sample(MORE_INDEXES, seed % 4):
             await session.execute(sql)
-        for _ in range(120):
+        for step in range(120):
+            if step == 60:
+                for sql in draw.sample(LATER_CHANGES, 3):
+                    await session.execute(sql)
             text = draw.choice(STATEMENTS).format(
                 a=draw.randrange(12), b=draw.randrange(12), c=draw.choice("pqr")
             )
@@ -93,6 +112,8 @@ async def _compare_paths(session: Session, draw: random.Random) -> None:
         for fast, slow in (
             (f"b = {b}", f"b + 0 = {b}"),
             (f"c = '{c}' AND a > {a}", f"c || '' = '{c}' AND a + 0 > {a}"),
+            (f"a + b < {a}", f"a + b + 0 < {a}"),
+            (f"a + b = {a} AND b < 9", f"a + b + 0 = {a} AND b + 0 < 9"),
             (f"c > '{c}'", f"c || '' > '{c}'"),
             (f"c <= '{c}'", f"c || '' <= '{c}'"),
             (f"b IN ({a}, {b}) AND c IS NULL", f"b + 0 IN ({a}, {b}) AND c || '' IS NULL"),
@@ -272,3 +293,25 @@ def test_k2_locks_of_data_changes() -> None:
         return counts
 
     assert run_async(run()) == [4, 1, 2]
+
+
+def test_an_expression_index_neither_rewrites_rows_nor_trusts_its_function() -> None:
+    async def run() -> None:
+        db = Database()
+        session = await db.session()
+        function = "CREATE OR REPLACE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT {}'"
+        await session.execute("CREATE TABLE t (a int PRIMARY KEY, b int)")
+        await session.execute(function.format("x"))
+        await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 600) g")
+        primary = TableCodec((await _catalog(db)).tables(100)[0]).primary
+        rows = await _entries(db, primary.start, primary.end)
+        await session.execute("CREATE UNIQUE INDEX ON t (f(b)) WHERE f(a) > 5")
+        await session.execute("REINDEX TABLE t")
+        assert (await _catalog(db)).tables(100)[0].primary.id == primary.id
+        assert await _entries(db, primary.start, primary.end) == rows
+        await session.execute(function.format("x + 10000"))
+        await session.execute("UPDATE t SET b = -b WHERE a % 3 = 0")
+        await session.execute("DELETE FROM t WHERE a % 3 = 1")
+        assert await _check_indexes(db) == 400
+
+    run_async(run())

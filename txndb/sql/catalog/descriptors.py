@@ -7,7 +7,7 @@ Invariants:
 1. A column's `position` is its place in the stored row array; it is never reused, not even after DROP COLUMN (rule D8).
 2. `missing` is fixed when the column is added; rows shorter than `position` have that value (rule D8).
 3. `primary` always exists: a table without a primary key has one over its hidden column `rowid`.
-4. An index over an expression is one over a hidden generated column that holds its value; so is its WHERE.
+4. An index expression or predicate is a hidden generated column. Virtual columns follow all stored positions.
 5. An index's entries live under (table id, index id); a rewrite gives the index a new id, never the same one again.
 6. The fields `search_path` and `uses` are set only while definitions are stored as text (`ddl.legacy`).
 """
@@ -110,6 +110,8 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     local: bool = True
     """False if the column is only inherited from a parent."""
     acl: Acl = ()
+    virtual: bool = False
+    """Whether the column is an expression of one index, which stores its values. A decoded row has None there."""
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
@@ -151,6 +153,11 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a partitioned index, its original id. Such an index is valid when every partition has its child index."""
     parent_id: int = 0
     """For a partition's child index, the `stable_id` of the parent index."""
+
+    @property
+    def inputs(self) -> tuple[int, ...]:
+        """The positions of the key columns and of the predicate."""
+        return self.columns if self.where < 0 else (*self.columns, self.where)
 
     @property
     def finds_by_key(self) -> bool:
@@ -324,6 +331,11 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     row_security: bool = False
     forces_row_security: bool = False
     """Whether row-level security policies also apply to the owner."""
+
+    @property
+    def stored_width(self) -> int:
+        """The number of positions in a stored row."""
+        return next((column.position for column in self.columns if column.virtual), self.next_position)
 
     @property
     def index_ids(self) -> list[tuple[int, int]]:

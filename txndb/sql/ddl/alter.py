@@ -16,7 +16,7 @@ from txndb.sql.ddl.columns import column_of, refuse_nulls, with_column, with_fre
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import add_sequence, check_name_free
 from txndb.sql.ddl.definitions import define_default, unlocated
-from txndb.sql.ddl.indexes import expression_name
+from txndb.sql.ddl.index_columns import expression_name
 from txndb.sql.ddl.lookup import maybe_table, schema_id_of
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion

@@ -9,7 +9,7 @@ gets the data collected if the DDL aborts. The DDL deletes that garbage row when
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain, islice, zip_longest
 from operator import itemgetter
 from typing import Any
@@ -24,7 +24,16 @@ from txndb.sql.binder.dml import default_of
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_name
 from txndb.sql.catalog.store import allocate_ids, garbage_key
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.executor.codegen import Batch, Codegen
+from txndb.sql.ddl.index_columns import (
+    Transform,
+    Values,
+    bind_index_columns,
+    computing,
+    computing_virtual,
+    reserve_position,
+    with_new_column,
+)
+from txndb.sql.executor.codegen import Codegen
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
@@ -256,8 +265,8 @@ class NewEntries:
             error = self._duplicate(codec, index.index, rows[at])
             error.row = at
             raise error
-        for inverted in codec.inverted:
-            made += [pair for row in rows for pair in inverted.keys(row).items()]
+        for derived in codec.derived:
+            made += [pair for row in rows for pair in derived.keys(row).items()]
         return made
 
     def _known(self, keys: list[bytes]) -> int | None:
@@ -277,12 +286,13 @@ class NewEntries:
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     """Write the entries of `index` for all rows of the table."""
-    codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
-    entries = NewEntries(codec, codec.secondary)
+    table = msgspec.structs.replace(table, indexes=(index,))
+    codec = TableCodec(table)
+    entries, complete = NewEntries(codec, codec.secondary), computing_virtual(c, table, [index])
 
     async def fill(rows: list[Row]) -> None:
         for at in range(0, len(rows), PAGE_ROWS):
-            await writer.write(entries.of(rows[at : at + PAGE_ROWS]))
+            await writer.write(entries.of(await complete(rows[at : at + PAGE_ROWS])))
 
     async with IndexWriter(c.kv, c.txn, [(table.id, index.id)]) as writer:
         await each_row(c, codec, fill)
@@ -292,20 +302,20 @@ async def rewrite_table(
     c: DdlContext,
     old: TableDesc,
     new: TableDesc,
-    change: Callable[[list[Row]], Awaitable[list[Row]]] | None = None,
+    change: Transform | None = None,
 ) -> None:
     """Copy all rows of `old`, through `change` if it is given, under the primary key and index ids of `new`."""
-    # An invalid index stays empty: the rows lack the values of its expressions, and its build starts over.
+    # An invalid index stays empty, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
     source, target = TableCodec(old), TableCodec(msgspec.structs.replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
-    entries = NewEntries(target, indexes)
+    entries, complete = NewEntries(target, indexes), computing(c, new, bind_index_columns(c, new, finished))
 
     async def fill(rows: list[Row]) -> None:
         if change is not None:
             rows = await change(rows)
         for at in range(0, len(rows), PAGE_ROWS):
-            page = rows[at : at + PAGE_ROWS]
+            page = await complete(rows[at : at + PAGE_ROWS])
             _must_have_keys(new, page, entries)
             await writer.write(entries.of(page))
 
@@ -318,35 +328,50 @@ def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> N
     for position in table.primary.columns:
         if None in map(itemgetter(position), rows):
             entries.of([row for row in rows if all(row[p] is not None for p in table.primary.columns)])
-            name = table.column_at(position).name
-            message = f'column "{name}" of relation "{table.name}" contains null values'
-            raise sql_error("23502", message, schema="public", table=table.name, column=name)
+            raise contains_nulls(table, table.column_at(position))
+
+
+def contains_nulls(table: TableDesc, column: ColumnDesc) -> SqlError:
+    """Return the error for existing rows that violate NOT NULL."""
+    message = f'column "{column.name}" of relation "{table.name}" contains null values'
+    return sql_error("23502", message, schema="public", table=table.name, column=column.name)
+
+
+async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:
+    """Rewrite the rows of `old` with `values` filled in, and return `new` with a new primary index id. The entries of
+    secondary indexes remain valid."""
+    new = msgspec.structs.replace(
+        new, primary=msgspec.structs.replace(new.primary, id=await allocate_ids(c.kv, 1))
+    )
+    compute = computing(c, new, values)
+    required = [column for column in new.columns if column.position in values and column.not_null]
+
+    async def change(rows: list[Row]) -> list[Row]:
+        made = await compute(rows)
+        for column in required:
+            if any(row[column.position] is None for row in made):
+                raise contains_nulls(new, column)
+        return made
+
+    await rewrite_table(c, old, msgspec.structs.replace(new, indexes=()), change)
+    c.discard(old, old.primary)
+    return new
 
 
 async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
     """Rewrite the table's rows under hidden row ids, and return its new descriptor."""
-    place = table.next_position
+    table, place = reserve_position(table)
     rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
     changed = msgspec.structs.replace(
-        table,
-        columns=(*table.columns, rowid),
-        next_position=place + 1,
+        with_new_column(table, rowid),
         primary=IndexDesc(first, f"{table.name}_rowid", (place,), (False,), True),
         has_primary_key=False,
         indexes=tuple(
             msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
         ),
     )
-    gen = Codegen({}, 0)
-    number = gen.value(default_of(c.statement(), rowid))
-    numbered: Batch = gen.function("rows, p, ctx", f"[(*r, {number}) for r in rows]")
-
-    async def with_number(rows: list[Row]) -> list[Row]:
-        made: list[Row] = await c.x.call(numbered, rows)
-        return made
-
-    await rewrite_table(c, table, changed, with_number)
+    await rewrite_table(c, table, changed, computing(c, changed, {place: default_of(c.statement(), rowid)}))
     for index in (table.primary, *table.indexes):
         c.discard(table, index)
     return changed

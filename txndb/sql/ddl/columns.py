@@ -13,7 +13,6 @@ from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address, with_definitions
 from txndb.sql.catalog.descriptors import (
-    ALWAYS_NULL,
     ColumnDesc,
     ForeignKeyDesc,
     TableDesc,
@@ -22,7 +21,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
-from txndb.sql.ddl.backfill import each_row, rewrite_table
+from txndb.sql.ddl.backfill import contains_nulls, each_row, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.constraints import add_constraint, again, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
@@ -45,15 +44,10 @@ from txndb.sql.ddl.definitions import (
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
 from txndb.sql.ddl.exclusions import test_exclusions
 from txndb.sql.ddl.foreign_keys import check_types, referring, test_rows
-from txndb.sql.ddl.indexes import (
-    classes_after,
-    contains_nulls,
-    filled,
-    held_values,
-    with_values,
-)
+from txndb.sql.ddl.index_columns import bind_index_columns, computing, reserve_position, with_new_column
+from txndb.sql.ddl.indexes import classes_after
 from txndb.sql.ddl.sequences import alter_owned
-from txndb.sql.executor.codegen import Batch, Codegen, row_tuple
+from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row, TableCodec, column_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
@@ -90,7 +84,8 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
             c.note(f'column "{definition.name}" of relation "{table.name}" already exists, skipping', "42701")
             return table
         raise sql_error("42701", f'column "{definition.name}" of relation "{table.name}" already exists')
-    column, serial = make_column(c, table.name, definition, table.next_position)
+    table, position = reserve_position(table)
+    column, serial = make_column(c, table.name, definition, position)
     if serial:
         column, sequence = add_sequence(
             c,
@@ -132,11 +127,9 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
         column = msgspec.structs.replace(column, missing=_missing(c, column, default))
     if column.not_null and column.missing is None and not each:
         await refuse_nulls(c, table, column)
-    changed = msgspec.structs.replace(
-        table, columns=(*table.columns, column), next_position=table.next_position + 1
-    )
+    changed = with_new_column(table, column)
     if default is not None and each:
-        changed = await filled(c, table, changed, {column.position: default})
+        changed = await rewrite_with_values(c, table, changed, {column.position: default})
     for constraint in later:
         c.apply([changed])
         changed = await add_constraint(c, changed, ast.AddConstraint(constraint=constraint))
@@ -165,14 +158,12 @@ def _missing(c: DdlContext, column: ColumnDesc, default: Expr) -> str | None:
 
 async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> None:
     """Raise 23502 if the column is NULL in any row."""
-    codec = TableCodec(table)
-    old = column.position < table.next_position
 
     async def look(rows: list[Row]) -> None:
-        if any(not old or row[column.position] is None for row in rows):
+        if any(row[column.position] is None for row in rows):
             raise contains_nulls(table, column)
 
-    await each_row(c, codec, look)
+    await each_row(c, TableCodec(table), look)
 
 
 async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -> TableDesc:
@@ -290,22 +281,18 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
     """Rewrite the table's rows and indexes with `value` in the changed column, and return the new descriptor."""
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
-    renewed, held = _held_again(c, _retyped(c, table, new), new.position)
+    renewed = _retype_index_columns(c, _retyped(c, table, new))
     primary, *indexes = (
         msgspec.structs.replace(index, id=first + i, classes=classes_after(index, table, renewed))
         for i, index in enumerate((table.primary, *table.indexes))
     )
     changed = msgspec.structs.replace(renewed, primary=primary, indexes=tuple(indexes))
-    gen = Codegen({col.position: col.position for col in table.columns}, 0)
-    cells = [f"r[{p}]" if p != new.position else gen.value(value) for p in range(table.next_position)]
-    convert: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    convert = computing(c, table, {new.position: value})
     checks = [check for check in changed.checks if new.position in check.expression.own_columns]
     tests = [(check, violation_of(c, changed, check)) for check in checks]
 
     async def change(rows: list[Row]) -> list[Row]:
-        made: list[Row] = await c.x.call(convert, rows)
-        if held is not None:
-            made = await c.x.call(held, made)
+        made = await convert(rows)
         if new.not_null and any(row[new.position] is None for row in made):
             raise contains_nulls(changed, new)
         for check, violating in tests:
@@ -319,19 +306,13 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
     return changed
 
 
-def _held_again(c: DdlContext, table: TableDesc, position: int) -> tuple[TableDesc, Batch | None]:
-    """Retype the index expressions that read a column. Also return the function that recomputes their values."""
-    values = held_values(c, table, table.indexes)
-    if not any(position in (table.column_at(at).generated or ALWAYS_NULL).own_columns for at in values):
-        return table, None
-    changed = table
-    for at, value in values.items():
-        fields = stored_fields(c.catalog, value.type.oid)
-        changed = with_column(
-            changed,
-            replace(table.column_at(at), type_oid=value.type.oid, typmod=value.type.typmod, fields=fields),
-        )
-    return changed, with_values(table, values)
+def _retype_index_columns(c: DdlContext, table: TableDesc) -> TableDesc:
+    """Give the hidden columns of indexes the types that their expressions have now."""
+    for at, value in bind_index_columns(c, table, table.indexes).items():
+        oid, typmod = value.type.oid, value.type.typmod
+        fields = stored_fields(c.catalog, oid)
+        table = with_column(table, replace(table.column_at(at), type_oid=oid, typmod=typmod, fields=fields))
+    return table
 
 
 def _foreign_keys_with(

@@ -19,7 +19,7 @@ from txndb.encoding.keys import index_prefix
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.ddl.backfill import NewEntries, duplicate_key
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.indexes import held_values, with_values
+from txndb.sql.ddl.index_columns import bind_index_columns, computing
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import size_check
@@ -41,9 +41,9 @@ class IndexBackfill:
         self._index = index
         self._codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
         self._place_key = index_prefix(table.id, index.id)
-        held = held_values(c, table, [index])
-        self._complete = with_values(table, held) if held else None
-        """Computes the values of the index's expressions, which older rows lack."""
+        self._values = bind_index_columns(c, table, [index])
+        self._rewrites_rows = not all(table.column_at(position).virtual for position in self._values)
+        """Whether the rows have to store the values, because the index is from before cluster version 5."""
 
     async def step(self, c: DdlContext, rows_max: int) -> tuple[int, bool]:
         """Index the next batch of rows. Return the number of rows indexed so far, and whether the scan is done."""
@@ -52,13 +52,12 @@ class IndexBackfill:
         place = Place(b"") if stored is None else msgspec.msgpack.decode(stored, type=Place)
         if not place.key.startswith(primary.prefix):  # first step, or the table was rewritten
             place = Place(primary.start)
-        lock = Lock.EXCLUSIVE if self._complete else Lock.SHARED
+        lock = Lock.EXCLUSIVE if self._rewrites_rows else Lock.SHARED
         pairs = await anext(txn.scan(place.key, primary.end, lock=lock, limit=rows_max), None)
         if pairs is None:
             return place.rows, True
-        rows = [self._codec.decode(value) for _, value in pairs]
-        if self._complete:
-            rows = await c.x.map(self._complete, rows)
+        rows = await computing(c, self.table, self._values)([self._codec.decode(value) for _, value in pairs])
+        if self._rewrites_rows:
             _put(c, [(self._codec.key_of(row), self._codec.encode(row)) for row in rows])
         await self._write(c, rows)
         txn.put(self._place_key, msgspec.msgpack.encode(Place(pairs[-1][0] + b"\0", place.rows + len(rows))))
@@ -68,10 +67,10 @@ class IndexBackfill:
         codec = self._codec
         writes = NewEntries(codec, codec.secondary).of(rows)
         if self._index.unique:
-            found = await c.txn.get([key for key, _ in writes], Lock.EXCLUSIVE)
-            for row, (_, own), value in zip(
-                filter(codec.secondary[0].holds, rows), writes, found, strict=True
-            ):
+            held = list(filter(codec.secondary[0].holds, rows))
+            entries = writes[: len(held)]
+            found = await c.txn.get([key for key, _ in entries], Lock.EXCLUSIVE)
+            for row, (_, own), value in zip(held, entries, found, strict=True):
                 if value not in (None, own):
                     raise duplicate_key(codec, self._index, row)
         _put(c, writes)
@@ -82,9 +81,17 @@ class IndexBackfill:
             return True
         codec, index = self._codec, self._codec.secondary[0]
         lacking = 0
-        async for pairs in view.scan(codec.primary.start, codec.primary.end):
-            lacking += len(pairs) if index.where < 0 else sum(index.holds(codec.decode(v)) for _, v in pairs)
-        async for pairs in view.scan(self._place_key + b"\0", index.end):
+        if (
+            codec.index_values
+        ):  # each row of the index has its values, even if another row has deleted its entry
+            async for pairs in view.scan(codec.index_values[0].prefix, index.start):
+                lacking += len(pairs)
+        else:
+            async for pairs in view.scan(codec.primary.start, codec.primary.end):
+                lacking += (
+                    len(pairs) if index.where < 0 else sum(index.holds(codec.decode(v)) for _, v in pairs)
+                )
+        async for pairs in view.scan(max(self._place_key + b"\0", index.start), index.end):
             lacking -= len(pairs)
         return not lacking
 

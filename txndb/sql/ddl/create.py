@@ -30,6 +30,7 @@ from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
+from txndb.sql.ddl.index_columns import move_index_columns
 from txndb.sql.ddl.lookup import find_table, must_be_here, schema_id_of
 from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
@@ -41,6 +42,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.core import INT8, MULTIRANGES, RANGE_ELEMENTS, USER_TYPES, SqlType, type_by_oid
+from txndb.versions import Since
 
 NAME_BYTES_MAX = 63
 SERIAL = {"serial": 23, "serial4": 23, "bigserial": 20, "serial8": 20, "smallserial": 21, "serial2": 21}
@@ -48,6 +50,7 @@ _SYSTEM_COLUMNS = frozenset(SYSTEM_COLUMNS)
 _STORABLE = (16, 17, 19, 20, 21, 23, 25, 26, 700, 701, 1042, 1043, 1082, 1114, 1184, 1700, 2950)
 _STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *MULTIRANGES, *(oid for oid in DEFINITIONS if oid != 4072))
 """These types, and arrays of any storable type, need cluster version 3."""
+_UNPLACED = 1 << 30
 
 
 class _Table:
@@ -59,6 +62,8 @@ class _Table:
         self.schema_id = schema_id
         self.id = table_id
         self.columns: list[ColumnDesc] = []
+        self.index_columns: list[ColumnDesc] = []
+        """The hidden columns of copied indexes. Their positions start at `_UNPLACED` until all others are known."""
         self.primary: IndexDesc | None = None
         self.indexes: list[IndexDesc] = []
         self.checks: list[CheckDesc] = []
@@ -73,6 +78,19 @@ class _Table:
         self.sequences = [
             msgspec.structs.replace(one, owner_position=places[one.id]) for one in self.sequences
         ]
+
+    def copy_position(self, source: TableDesc, position: int) -> int:
+        """Return the position here of a column that an index of `source` uses, and copy it if it is hidden."""
+        column = source.column_at(position)
+        if not column.hidden:
+            return self.position(column.name)
+        position, draft = (
+            _UNPLACED + len(self.index_columns),
+            draft_of(self.c.catalog, column.generated, source),
+        )
+        virtual = self.c.kv.version_in_use >= Since.VIRTUAL_INDEX_COLUMNS
+        self.index_columns.append(replace(column, position=position, generated=draft, virtual=virtual))
+        return position
 
     def position(self, column: str, at: int = 0) -> int:
         for found in self.columns:
@@ -433,11 +451,6 @@ def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids
     for index in (source.primary, *source.indexes) if source.has_primary_key else source.indexes:
         primary = index is source.primary
         names = [source.column_at(position).name for position in index.columns]
-        for position in (*index.columns, index.where):
-            held = source.column_at(position) if position >= 0 else None
-            if held is not None and held.hidden and all(c.name != held.name for c in table.columns):
-                draft = draft_of(table.c.catalog, held.generated, source)
-                table.columns.append(replace(held, position=len(table.columns), generated=draft))
         suffix = "pkey" if primary else "key" if index.constraint else "idx"
         parts = [table.name] if primary else [table.name, *names]
         made = msgspec.structs.replace(
@@ -447,8 +460,8 @@ def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids
             parent_id=0,
             valid=True,
             name=choose_name(table.c, table.schema_id, parts, suffix, table.taken),
-            columns=tuple(table.position(name) for name in names),
-            where=table.position(source.column_at(index.where).name) if index.where >= 0 else -1,
+            columns=tuple(table.copy_position(source, position) for position in index.columns),
+            where=table.copy_position(source, index.where) if index.where >= 0 else -1,
             include=tuple(table.position(source.column_at(p).name) for p in index.include),
         )
         if not primary:
@@ -566,20 +579,19 @@ def _finish(table: _Table, fallback_id: int) -> TableDesc:
             ColumnDesc(position, rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
         )
         primary = IndexDesc(fallback_id, f"{table.name}_rowid", (position,), (False,), True)
-    return table.c.owned(
-        TableDesc(
-            table.id,
-            table.c.info.database_id,
-            table.schema_id,
-            table.name,
-            tuple(columns),
-            len(columns),
-            primary,
-            table.primary is not None,
-            tuple(table.indexes),
-            tuple(table.checks),
-        )
+    made = TableDesc(
+        table.id,
+        table.c.info.database_id,
+        table.schema_id,
+        table.name,
+        (*columns, *table.index_columns),
+        len(columns),
+        primary,
+        table.primary is not None,
+        tuple(table.indexes),
+        tuple(table.checks),
     )
+    return table.c.owned(move_index_columns(made, _UNPLACED, len(columns)) if table.index_columns else made)
 
 
 # --- CREATE DATABASE

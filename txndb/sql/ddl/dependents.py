@@ -29,7 +29,7 @@ from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.backfill import without_primary_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.foreign_keys import referring, without
-from txndb.sql.ddl.indexes import without_unused
+from txndb.sql.ddl.index_columns import drop_unused_columns
 from txndb.sql.ddl.partitioning.attach import without_child
 
 _LISTS: Final = {
@@ -174,7 +174,7 @@ async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
             return await without_primary_key(c, owner)
         case "index":
             c.discard(owner, part)
-            return without_unused(
+            return drop_unused_columns(
                 replace(owner, indexes=tuple(one for one in owner.indexes if one is not part))
             )
         case "default":

@@ -13,6 +13,7 @@ from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import choose_name, constraint_name, constraint_names, create_table
 from txndb.sql.ddl.foreign_keys import DEFERRALS
+from txndb.sql.ddl.index_columns import computing_virtual
 from txndb.sql.ddl.indexes import create_index
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
@@ -63,13 +64,14 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
 
 async def test_exclusions(c: DdlContext, table: TableDesc, indexes: Iterable[IndexDesc]) -> None:
     """Raise 23P01 if the rows violate an exclusion constraint among `indexes`."""
-    codec, batches = TableCodec(table), []
-    found = [Exclusion(codec, codec.index_codec(index.id)) for index in indexes if index.operators]
+    exclusions = [index for index in indexes if index.operators]
+    if not exclusions:
+        return
+    codec, complete, batches = TableCodec(table), computing_virtual(c, table, exclusions), []
 
-    async def keep(rows: list[Row]) -> None:
-        batches.append(rows)
+    async def collect(rows: list[Row]) -> None:
+        batches.append(await complete(rows))
 
-    if found:
-        await each_row(c, codec, keep)
-    for exclusion in found:
-        await exclusion.check_table(batches, c.x)
+    await each_row(c, codec, collect)
+    for index in exclusions:
+        await Exclusion(codec, codec.index_codec(index.id)).check_table(batches, c.x)

@@ -14,6 +14,7 @@ from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import find_table, schema_id_of
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.index_values import ENTRIES
 from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
 from txndb.sql.types.core import type_by_oid
@@ -81,7 +82,7 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
         if index is not None:
             parts[1] = index.name
             for position, descending in zip(index.columns, index.descending, strict=True):
-                if at >= len(key):
+                if key[at:] < ENTRIES:
                     break
                 value, at = decode_element(key, at, descending)
                 type_ = type_by_oid(found.column_at(position).type_oid)

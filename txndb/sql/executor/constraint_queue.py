@@ -25,7 +25,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.triggers import fire_deferred
-from txndb.sql.executor.writer import in_turns, txn_of, unique_violation
+from txndb.sql.executor.writer import in_turns, read_index_values, txn_of, unique_violation
 from txndb.txn.api import Lock
 
 
@@ -180,6 +180,7 @@ async def _test(one: PendingCheck, x: ExecContext) -> None:
         if index.id == one.constraint_id:
             found = await txn_of(x).get(one.rows, Lock.SHARED)
             rows = [codec.decode(value) for value in found if value is not None]
+            rows = await read_index_values(codec, txn_of(x), rows, Lock.SHARED)
             await _check_unique(codec, index, [], rows, x)
     for desc in table.foreign_keys:
         if desc.id == one.constraint_id:

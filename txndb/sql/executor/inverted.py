@@ -25,7 +25,7 @@ class InvertedCodec:
     def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
         self.index = index
         self.id = index.id
-        self.written = (*index.columns, *table.primary.columns, *([index.where] if index.where >= 0 else []))
+        self.written = (*index.inputs, *table.primary.columns)
         """The columns that decide on a row's entries."""
         self._prefix = index_prefix(table.id, index.id)
         self._key_of = key_of

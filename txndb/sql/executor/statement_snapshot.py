@@ -54,8 +54,7 @@ class StatementSnapshot:
         for prefixes in [prefixes for prefixes in self._noted if key.startswith(prefixes)]:
             for codec, old, new, own in self._noted.pop(prefixes):
                 for at, row in enumerate((*old, *new)):
-                    terms = [pair for index in codec.inverted for pair in index.keys(row).items()]
-                    self._keep(row_writes(codec, row[: codec.width]) + terms, existed=at < len(old), own=own)
+                    self._keep(row_writes(codec, row[: codec.width]), existed=at < len(old), own=own)
 
     def _keep(self, writes: list[tuple[bytes, bytes]], *, existed: bool, own: bool) -> None:
         if own:

@@ -26,6 +26,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
+from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.optimizer.access_paths import stored_positions
 from txndb.sql.types.core import SqlType, type_by_oid
@@ -91,11 +92,12 @@ class IndexCodec:
         self.nulls_distinct = index.nulls_distinct
         self.columns = index.columns
         self.where = index.where
-        self.keyed = index.columns if index.where < 0 else (*index.columns, index.where)
+        self.keyed = index.inputs
         """The columns that decide on a row's key."""
         self.descending = index.descending
         self.prefix = index_prefix(table.id, index.id)
-        self.start, self.end = self.prefix, prefix_end(self.prefix)
+        self.start = self.prefix + ENTRIES if virtual_inputs(table, index) else self.prefix
+        self.end = prefix_end(self.prefix)
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
         self.kinds = tuple(key_kinds[p] for p in index.columns)
@@ -172,7 +174,9 @@ class TableCodec:
     __slots__ = (
         "decode",
         "decode_page",
+        "derived",
         "encode",
+        "index_values",
         "inverted",
         "key_of",
         "kinds",
@@ -207,10 +211,17 @@ class TableCodec:
         self.kinds = tuple(kinds)
         self.missing = tuple(missing)
         self.pads = frozenset(pads)
-        self.encode, self.decode = with_composites(
-            [(c.position, c) for c in table.columns], row_codec(kinds, missing)
+        stored = table.stored_width
+        encode_row, decode = with_composites(
+            [(c.position, c) for c in table.columns if not c.virtual],
+            row_codec(kinds[:stored], missing[:stored]),
         )
-        self.decode_page = page_decoder(kinds, self.decode)
+        decode_page = page_decoder(kinds[:stored], decode)
+        self.encode, self.decode, self.decode_page = encode_row, decode, decode_page
+        if virtual := (None,) * (self.width - stored):
+            self.encode = lambda row: encode_row(row[:stored])
+            self.decode = lambda data: decode(data) + virtual
+            self.decode_page = lambda page: [row + virtual for row in decode_page(page)]
         self.primary = IndexCodec(table, table.primary, kinds, self.pads, formed)
         self.secondary = tuple(
             IndexCodec(table, index, kinds, self.pads, formed) for index in table.indexes if not index.classes
@@ -222,6 +233,11 @@ class TableCodec:
         )
         self.key_of = self.primary.unique_key
         self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.classes)
+        self.index_values = tuple(
+            IndexValues(table, i, self.key_of) for i in table.indexes if virtual_inputs(table, i)
+        )
+        self.derived: tuple[InvertedCodec | IndexValues, ...] = (*self.inverted, *self.index_values)
+        """The codecs of what is stored for a row besides itself and the entries of `secondary`."""
 
     def entry(self, codec: IndexCodec, row: Sequence[Any]) -> tuple[bytes, bytes]:
         """A secondary index's (key, value) for a row."""

@@ -1,5 +1,5 @@
-"""The one writer of rows: whatever changes a table – INSERT, UPDATE, DELETE, ON CONFLICT, COPY, an action of a foreign
-key – hands its rows to `RowWriter`, which keeps the unique keys and the indexes.
+"""The one writer of rows. INSERT, UPDATE, DELETE, ON CONFLICT, COPY and foreign key actions all hand their rows to
+`RowWriter`, which checks the unique keys and maintains the indexes.
 
 Invariants:
 1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of the statement (rule K2).
@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from itertools import groupby
 from typing import Any
 
@@ -176,8 +176,12 @@ def has_after_checks(table: TableDesc) -> bool:
 class RowWriter:
     """Writes rows of one table as they are stored, complete and tested."""
 
-    def __init__(self, codec: TableCodec) -> None:
+    def __init__(self, codec: TableCodec, generated: Collection[int] = ()) -> None:
         self.codec = codec
+        self._unchanged = [
+            c.position for c in codec.table.columns if c.virtual and c.position not in generated
+        ]
+        """The index expressions that an update does not compute again, because it assigns none of their inputs."""
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.partial = any(c.where >= 0 for c in codec.secondary)
         self.tells = has_after_checks(codec.table)
@@ -223,10 +227,12 @@ class RowWriter:
                 for key, value in entries[i]:
                     size_check(key, value)
                     txn.put(key, value)
-        if codec.inverted:
-            async for piece in in_turns(len(rows), INVERTED_AT_ONCE):
+        if codec.derived:
+            async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
-                    _put_terms(codec, txn, rows[i])
+                    for key, value in _derived_writes(codec, rows[i]):
+                        size_check(key, value)
+                        txn.put(key, value)
         self.tell(x, [], rows)
 
     async def _check_absent(
@@ -265,6 +271,8 @@ class RowWriter:
 
     async def replace(self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False) -> None:
         """Changed rows over old ones. `in_place`: no index's columns are among those that were assigned."""
+        if self.codec.index_values and (not in_place or x.work.watchers):
+            old, new = await self.with_index_values(txn_of(x), old, new)
         if in_place:
             txn = txn_of(x)
             key_of, encode = self.codec.key_of, self.codec.encode
@@ -278,11 +286,25 @@ class RowWriter:
             await replace_rows(self.codec, txn_of(x), old, new)
         self.tell(x, old, new)
 
+    async def with_index_values(self, txn: Txn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
+        """Complete both versions of updated rows with the stored values of index expressions."""
+        old = await read_index_values(self.codec, txn, old)
+        if self._unchanged:
+            new = list(new)
+            async for piece in in_turns(len(new)):
+                for i in piece:
+                    cells = list(new[i])
+                    for position in self._unchanged:
+                        cells[position] = old[i][position]
+                    new[i] = tuple(cells)
+        return old, new
+
     async def delete(self, rows: Rows, x: ExecContext) -> None:
         """Rows with their index entries."""
         txn = txn_of(x)
         async for piece in in_turns(len(rows)):
             await txn.lock([tie_of(self.codec.key_of(rows[i])) for i in piece])
+        rows = await read_index_values(self.codec, txn, rows)
         async for piece in in_turns(len(rows), _at_once(self.codec)):
             for i in piece:
                 delete_row(self.codec, txn, rows[i])
@@ -296,11 +318,29 @@ def txn_of(x: ExecContext) -> Txn:
     return x.txn
 
 
+async def read_index_values(codec: TableCodec, txn: Txn, rows: Rows, lock: Lock = Lock.EXCLUSIVE) -> Rows:
+    """Return stored rows with the values that their indexes hold for them in the virtual columns."""
+    indexes = codec.index_values
+    if not indexes:
+        return rows
+    made: Rows = []
+    async for piece in in_turns(len(rows)):
+        found = iter(await txn.get([index.key(rows[i]) for i in piece for index in indexes], lock))
+        for i in piece:
+            cells = list(rows[i])
+            for index in indexes:
+                if (stored := next(found)) is not None:
+                    index.fill(cells, stored)
+            made.append(tuple(cells))
+    return made
+
+
 def row_writes(codec: TableCodec, row: Row) -> list[Write]:
     """What is stored for a row: itself, then its index entries."""
     return [
         (codec.key_of(row), codec.encode(row)),
         *(codec.entry(c, row) for c in codec.secondary if c.holds(row)),
+        *_derived_writes(codec, row),
     ]
 
 
@@ -309,13 +349,10 @@ def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
     for key, value in row_writes(codec, row):
         size_check(key, value)
         txn.put(key, value)
-    _put_terms(codec, txn, row)
 
 
-def _put_terms(codec: TableCodec, txn: Txn, row: Row) -> None:
-    for inverted in codec.inverted:
-        for key, value in inverted.keys(row).items():
-            txn.put(key, value)
+def _derived_writes(codec: TableCodec, row: Row) -> list[Write]:
+    return [pair for derived in codec.derived for pair in derived.keys(row).items()]
 
 
 def _at_once(codec: TableCodec) -> int:
@@ -328,8 +365,8 @@ def delete_row(codec: TableCodec, txn: Txn, row: Row) -> None:
     for index in codec.secondary:
         if index.holds(row):
             txn.delete(codec.entry(index, row)[0])
-    for inverted in codec.inverted:
-        for key in inverted.keys(row):
+    for derived in codec.derived:
+        for key in derived.keys(row):
             txn.delete(key)
 
 
@@ -387,11 +424,11 @@ def _replace(
         if had[0] != entry[0]:
             deletes.append(had[0])
         puts.append(entry)
-    for inverted in codec.inverted:
-        if not _untouched(before, after, inverted.written):
-            old, new = inverted.keys(before), inverted.keys(after)
+    for derived in codec.derived:
+        if not _untouched(before, after, derived.written):
+            old, new = derived.keys(before), derived.keys(after)
             deletes += [key for key in old if key not in new]
-            puts += [pair for pair in new.items() if pair[0] not in old]
+            puts += [pair for pair in new.items() if old.get(pair[0]) != pair[1]]
 
 
 def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:

@@ -102,6 +102,9 @@ def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
                 if comparable_as_stored(column, value):
                     found.setdefault(column.id, []).append(_Constraint(op, value, condition))
                     break
+    for column, expr in indexed_exprs:  # each index has its own column for an expression
+        first = next(other for other, same in indexed_exprs if same == expr)
+        found[column.id] = found.get(first.id, [])
     return found
 
 
@@ -114,7 +117,7 @@ def _flatten(filters: tuple[Expr, ...]) -> Iterator[Expr]:
 
 
 def _as_column(expr: Expr, indexed_exprs: tuple[tuple[Col, Expr], ...]) -> Expr:
-    """Replace an indexed expression by the hidden column that stores it."""
+    """Replace an indexed expression by its hidden column."""
     stripped = strip_widening(expr)
     if indexed_exprs and not isinstance(stripped, Col):
         for column, known in indexed_exprs:
@@ -197,8 +200,9 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
         if not (index.classes and index.valid and _is_implied(scan, index, constraints)):
             continue
         positions = {col.id: c.position for c, col in zip(scan.table.columns, scan.columns, strict=True)}
+        own = tuple(pair for pair in scan.expressions if positions[pair[0].id] in index.columns)
         for side, operator, value in _operator_forms(scan.filters):
-            column = _as_column(side, scan.expressions)
+            column = _as_column(side, own)
             if isinstance(column, Col) and positions.get(column.id) in index.columns:
                 place = index.columns.index(positions[column.id])
                 known = not columns_of(value) and not is_volatile(value)

@@ -18,6 +18,7 @@ from txndb.sql.executor.writer import (
     RowWriter,
     check_moves,
     in_turns,
+    read_index_values,
     replace_rows,
     txn_of,
     unique_violation,
@@ -37,7 +38,7 @@ class ResultRelation:
         self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
         checks, generated = ((), ()) if isinstance(plan, DeletePlan) else (plan.checks, plan.generated)
         self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)
-        self.writer = RowWriter(self.codec)
+        self.writer = RowWriter(self.codec, [position for position, _ in generated])
         if row_at_a_time:
             self.writer.tells = False  # `ModifyState` queues the checks of all rows together
         self._unique = [self.codec.primary] if self.table.has_primary_key else []
@@ -78,7 +79,7 @@ class ResultRelation:
         """Return whether any index stores one of these columns."""
         codec = self.codec
         stored = {p for index in (codec.primary, *codec.secondary) for p in (*index.columns, *index.written)}
-        return not positions.isdisjoint(stored.union(*(index.written for index in codec.inverted)))
+        return not positions.isdisjoint(stored.union(*(index.written for index in codec.derived)))
 
     async def complete(self, row: Row, x: ExecContext, event: str) -> Row:
         """Compute the generated columns of one row, and check its constraints."""
@@ -112,7 +113,8 @@ class ResultRelation:
         new, error = await self.complete_batch(new, x)
         if error is not None:
             if not in_place:
-                await check_moves(self.codec, txn_of(x), old[: len(new)], new)
+                old, new = await self.writer.with_index_values(txn_of(x), old[: len(new)], new)
+                await check_moves(self.codec, txn_of(x), old, new)
             error.row = None  # it numbers the rows of an INSERT or COPY only
             raise error
         await self.writer.replace(old, new, x, in_place=in_place)
@@ -168,6 +170,7 @@ class ResultRelation:
                     new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)
                 ) is not None:
                     stored = await self.complete(new, x, "UPDATE")
+                    (existing,) = await read_index_values(codec, txn, [existing])
                     await replace_rows(codec, txn, [existing], [stored])
                     old.append(existing)
                     updated.append(stored)

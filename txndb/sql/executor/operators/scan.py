@@ -143,7 +143,7 @@ class BoundsCode:
         return sorted(s for s in spans if s[0] < s[1])
 
     def _span(self, values: Sequence[Any], low: Any, high: Any, has_low: bool, has_high: bool) -> Span:
-        prefix = self.encode_prefix(values) if self.count else self.index.start
+        prefix = self.encode_prefix(values) if self.count else self.index.prefix
         null = self.index.null_bound(self.count)
         low_inclusive, high_inclusive = self.inclusive
         if self.index.descending[self.count]:
@@ -151,7 +151,7 @@ class BoundsCode:
             low_inclusive, high_inclusive = high_inclusive, low_inclusive
             start, end = prefix_end(prefix + null), prefix_end(prefix)
         else:
-            start, end = prefix, prefix + null
+            start, end = max(prefix, self.index.start), prefix + null
         if has_low:
             start = self._element(values, low)
             start = start if low_inclusive else prefix_end(start)

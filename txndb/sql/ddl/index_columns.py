@@ -1,0 +1,132 @@
+"""The hidden generated columns that stand for the expressions and predicates of indexes.
+
+With these columns in a row, keys and uniqueness work as for any other index. Such a column is virtual, as in
+CockroachDB: it belongs to one index, which stores its values (`executor.index_values`), and its position changes so
+that it follows the stored columns. An index from before cluster version 5 has stored columns, which it may share.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.binder.dml import guarded_by_predicates
+from txndb.sql.binder.printing import definition_sql
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, holds_index_expression
+from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import bind_index_expression, define_over, syntax_of
+from txndb.sql.executor.codegen import Codegen, Row, batch_assign
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Expr
+from txndb.sql.types.core import BOOL, UNKNOWN, element_of
+from txndb.versions import Since
+
+Values = dict[int, Expr]
+"""The expressions that compute columns from the others, by column position."""
+Transform = Callable[[list[Row]], Awaitable[list[Row]]]
+
+
+def add_index_column(
+    c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, clause: str
+) -> tuple[TableDesc, int]:
+    """Return the table with a hidden column for an expression, and the column's position."""
+    c.needs("indexes over expressions, and partial ones,", expr.pos)
+    type_ = BOOL if bound.type.oid == UNKNOWN.oid else bound.type
+    if (element_of(type_) or type_).category == "P":
+        raise sql_error("42P16", f"an index expression has pseudo-type {type_}")
+    definition = define_over(c.statement(), table, expr, clause)
+    made = ColumnDesc(
+        table.next_position,
+        expression_name(c, table, definition),
+        type_.oid,
+        type_.typmod,
+        hidden=True,
+        generated=definition,
+        fields=stored_fields(c.catalog, type_.oid),
+        virtual=c.kv.version_in_use >= Since.VIRTUAL_INDEX_COLUMNS,
+    )
+    return replace(table, columns=(*table.columns, made), next_position=made.position + 1), made.position
+
+
+def expression_name(c: DdlContext, table: TableDesc, expression: Definition | None) -> str:
+    """Return the name of the hidden column of an index expression. Messages and EXPLAIN show it."""
+    assert expression is not None
+    return f"({definition_sql(CatalogContext(c.catalog, c.info, virtual=c.virtual), expression, table)})"
+
+
+def drop_unused_columns(table: TableDesc) -> TableDesc:
+    """Return the table without the hidden columns that no index uses any more."""
+    used = {position for index in table.indexes for position in index.inputs}
+    columns = tuple(one for one in table.columns if not holds_index_expression(one) or one.position in used)
+    return move_index_columns(replace(table, columns=columns), table.stored_width, table.stored_width)
+
+
+def reserve_position(table: TableDesc) -> tuple[TableDesc, int]:
+    """Return the table with a free position after its stored columns, and that position."""
+    position = table.stored_width
+    return move_index_columns(table, position, position + 1), position
+
+
+def move_index_columns(table: TableDesc, start: int, to: int) -> TableDesc:
+    """Give the columns at or after `start`, of which no row holds a value, consecutive positions from `to` on."""
+    moving = [column.position for column in table.columns if column.position >= start]
+    moves = {position: to + n for n, position in enumerate(moving)}
+
+    def moved(position: int) -> int:
+        return moves.get(position, position)
+
+    return replace(
+        table,
+        columns=tuple(replace(column, position=moved(column.position)) for column in table.columns),
+        indexes=tuple(
+            replace(index, columns=tuple(map(moved, index.columns)), where=moved(index.where))
+            for index in table.indexes
+        ),
+        next_position=to + len(moving),
+    )
+
+
+def with_new_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
+    """Return the table with a column at the position that `reserve_position` has freed."""
+    return replace(table, columns=tuple(sorted((*table.columns, column), key=lambda one: one.position)))
+
+
+def bind_index_columns(c: DdlContext, table: TableDesc, indexes: Sequence[IndexDesc]) -> Values:
+    """Bind the expressions of the hidden columns that these indexes use."""
+    if not any(holds_index_expression(table.column_at(at)) for index in indexes for at in index.inputs):
+        return {}
+    st = c.statement()
+    bound = {
+        column.position: bind_index_expression(
+            st, table, syntax_of(c.catalog, column.generated, table), "index expressions"
+        )
+        for column in filter(holds_index_expression, table.columns)
+    }
+    if c.kv.version_in_use >= Since.RESOLVED_DEFINITIONS:
+        bound = guarded_by_predicates(table, bound)
+    return {at: bound[at] for index in indexes for at in index.inputs if at in bound}
+
+
+def computing(c: DdlContext, table: TableDesc, values: Values) -> Transform:
+    """Return a function that computes `values` for a batch of the table's rows, and returns the completed rows."""
+    gen = Codegen({column.position: column.position for column in table.columns}, 0)
+    assign = batch_assign(gen, list(values.items()), table.next_position) if values else None
+
+    async def compute(rows: list[Row]) -> list[Row]:
+        if assign is None:
+            return rows
+        with c.maintaining(table):
+            return await c.x.map(assign, rows)
+
+    return compute
+
+
+def computing_virtual(c: DdlContext, table: TableDesc, indexes: Sequence[IndexDesc]) -> Transform:
+    """Return a function that completes decoded rows with the virtual columns of these indexes."""
+    values = bind_index_columns(c, table, indexes)
+    return computing(c, table, {at: value for at, value in values.items() if table.column_at(at).virtual})
