@@ -128,5 +128,5 @@ def test_portals_that_do_not_show_their_transaction_as_it_was_are_found(
 
 def test_batches_that_are_several_transactions_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
-    monkeypatch.setattr("txndb.sql.session.session.stands_apart", lambda node: True)
+    monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)
     assert "read at" in _violation("bank", seed=3)

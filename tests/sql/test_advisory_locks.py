@@ -14,7 +14,7 @@ def world():
         yield made
 
 
-def test_a_lock_that_is_taken_late_in_an_idle_tenure_stays_held(world) -> None:
+def test_a_lock_that_is_taken_late_in_an_idle_lease_stays_held(world) -> None:
     with clients(world, 1, 2) as (a, b):
         for idle_s in (10, 11.5, 13.5, 14.5):
             a("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)")

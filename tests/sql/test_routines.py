@@ -75,7 +75,7 @@ def test_a_timeout_ends_a_loop_and_is_not_caught(body: str) -> None:
         error = await error_of(
             session, f"DO 'BEGIN {body}; EXCEPTION WHEN query_canceled OR OTHERS THEN END'"
         )
-        assert (error.code, session.transactions.current, session.env.routines.nesting.running) == (
+        assert (error.code, session.transactions.current, session.env.routines.call_stack.running) == (
             "57014",
             None,
             [],

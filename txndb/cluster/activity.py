@@ -93,7 +93,7 @@ class ActivityCollector:
 
     def on_time(self) -> None:
         """Called about once a second."""
-        if self._sessions.somebody_is_stuck():
+        if self._sessions.has_stuck_request():
             self._node.spawn(self._sessions.end_deadlocks(), "deadlocks")
 
 

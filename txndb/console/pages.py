@@ -21,7 +21,7 @@ from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.ddl.spans import key_text
 from txndb.sql.optimizer.explain import explain
 from txndb.sql.session.redaction import for_log
-from txndb.sql.session.statement_stats import Tally
+from txndb.sql.session.statement_stats import StatementStats
 
 T = TypeVar("T")
 PAGES: Final = ("overview", "ranges", "sessions", "statements", "traces", "jobs", "logs")
@@ -257,7 +257,7 @@ class Console:
         return links, table("The newest first", ("time", "message"), [line.split(" ", 1) for line in shown])
 
 
-def _statement_row(title: str, text: str, tally: Tally) -> tuple[object, ...]:
+def _statement_row(title: str, text: str, tally: StatementStats) -> tuple[object, ...]:
     shown = tag("code", text)
     if tally.plan is not None:
         name = sha256(f"{title} {text}".encode()).hexdigest()[:12]

@@ -7,54 +7,54 @@ import asyncio
 from tests.sql.harness import Database, run_async
 from txndb.errors import RetryError
 from txndb.ids import Timestamp
-from txndb.sql.session.advisory.table import TENURE_US, Holder, LockTable, SessionId
-from txndb.sql.session.services import LoneHost
+from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder, SessionId
+from txndb.sql.session.services import SingleNodeHost
 
 
-class Host(LoneHost):
+class Host(SingleNodeHost):
     def __init__(self, node):
         super().__init__()
         self.node = node
 
 
 def table(db, node):
-    return LockTable(db.kv, Host(node), lambda: db.kv.now_us, lambda name: None)
+    return AdvisoryLockTable(db.kv, Host(node), lambda: db.kv.now_us, lambda name: None)
 
 
-def holder(tenure, number, node=1, process=1):
-    return Holder(SessionId(node, tenure.number, process), shared=False, number=number, incarnation=1)
+def holder(lease, number, node=1, process=1):
+    return Holder(SessionId(node, lease.number, process), shared=False, number=number, incarnation=1)
 
 
 def test_what_is_given_back_late_takes_no_newer_lock_away() -> None:
     async def run():
         db = Database()
         locks, other = table(db, 1), table(db, 2)
-        tenure, theirs = await locks.join(), await other.join()
-        assert await locks.take(b"a", holder(tenure, 1), waits=False) == []
-        assert await locks.take(b"a", holder(tenure, 2), waits=False) == []
-        paid = locks.give_back([(b"a", 1)])
+        lease, theirs = await locks.join(), await other.join()
+        assert await locks.take(b"a", holder(lease, 1), waits=False) == []
+        assert await locks.take(b"a", holder(lease, 2), waits=False) == []
+        paid = locks.release_locks([(b"a", 1)])
         await asyncio.gather(paid, locks.keep_up(), locks.keep_up())  # the keeper pays the same debt
         asked = holder(theirs, 1, node=2)
-        assert await other.take(b"a", asked, waits=False) == [SessionId(1, tenure.number, 1)]
-        await locks.give_back([(b"a", 2)])
+        assert await other.take(b"a", asked, waits=False) == [SessionId(1, lease.number, 1)]
+        await locks.release_locks([(b"a", 2)])
         assert await other.take(b"a", asked, waits=False) == []
 
     run_async(run())
 
 
-def test_a_tenure_found_over_is_not_renewed_by_a_clock_that_is_behind() -> None:
+def test_a_lease_found_over_is_not_renewed_by_a_clock_that_is_behind() -> None:
     async def run():
         db = Database()
         locks, other = table(db, 1), table(db, 2)
-        tenure = await locks.join()
-        await locks.take(b"a", holder(tenure, 1), waits=False)
-        db.kv.now_us += TENURE_US + 1
+        lease = await locks.join()
+        await locks.take(b"a", holder(lease, 1), waits=False)
+        db.kv.now_us += LEASE_US + 1
         theirs = await other.join()
         assert await other.take(b"a", holder(theirs, 1, node=2), waits=False) == []
-        tenure.not_after = far = Timestamp(tenure.not_after * 2)  # as if this node's clock had not got there
+        lease.not_after = far = Timestamp(lease.not_after * 2)  # as if this node's clock had not got there
         await locks.keep_up()
-        assert tenure.not_after == far
-        assert (await locks.join()).number != tenure.number
+        assert lease.not_after == far
+        assert (await locks.join()).number != lease.number
 
     run_async(run())
 

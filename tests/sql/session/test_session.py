@@ -68,7 +68,7 @@ def test_lost_block_is_40001_and_its_age_is_kept() -> None:
         same = session.transactions.current.txn.age == age
         await session.execute("UPDATE t SET b = 5 WHERE a = 1")
         await session.execute("COMMIT")
-        fresh = session.transactions.kept_age is None
+        fresh = session.transactions.retry_age is None
         return caught.value.code, same, fresh, await rows(session, "SELECT b FROM t WHERE a = 1")
 
     assert run_async(run()) == ("40001", True, True, [(5,)])
@@ -139,7 +139,7 @@ def test_k7_rollback_to_savepoint_is_what_finds_the_lost_lock(failing: str) -> N
         block = session.transactions.current
         assert block is not None and block.txn is not None
         codes: list[Any] = [(await error_of(session, "ROLLBACK TO s")).code, session.status]
-        codes += [len(block.savepoints), session.transactions.kept_age == block.txn.age]
+        codes += [len(block.savepoints), session.transactions.retry_age == block.txn.age]
         codes += [(await error_of(session, sql)).code for sql in ("ROLLBACK TO s", "SELECT 1")]
         codes.append((await session.execute("COMMIT")).tag)
         return codes

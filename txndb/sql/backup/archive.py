@@ -68,7 +68,7 @@ class DataFile(msgspec.Struct, frozen=True):
     indexes: list[Index]
 
 
-class Target(msgspec.Struct, frozen=True):
+class BackupTarget(msgspec.Struct, frozen=True):
     """The ids of the backed-up objects. `databases` contain `tables`, if any; both empty means the whole cluster."""
 
     text: str = "CLUSTER"
@@ -85,7 +85,7 @@ class Manifest(msgspec.Struct, kw_only=True):
     name: str
     base: str
     """The name of the backup that this incremental backup builds on."""
-    target: Target
+    target: BackupTarget
     since: int
     at: int
     whole: list[Index] = []

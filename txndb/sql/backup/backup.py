@@ -17,10 +17,10 @@ from txndb.ids import Timestamp
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     Archive,
+    BackupTarget,
     BackupWriter,
     Index,
     Manifest,
-    Target,
     decode_page,
 )
 from txndb.sql.catalog.descriptors import (
@@ -40,13 +40,13 @@ Ranges = Callable[[bytes, bytes], Awaitable[Sequence[Sequence[Any]]]]
 """Returns the id, start and end of each range in a span."""
 
 
-def is_described(target: Target, found: Descriptor) -> bool:
+def is_described(target: BackupTarget, found: Descriptor) -> bool:
     """Whether a backup includes a descriptor. It includes all of its databases' objects, as a table may need any."""
     database = found.id if isinstance(found, DatabaseDesc) else getattr(found, "database_id", 0)
     return not target.databases or not database or database in target.databases
 
 
-def is_copied(target: Target, table: TableDesc) -> bool:
+def is_copied(target: BackupTarget, table: TableDesc) -> bool:
     """Whether a backup has a table's rows."""
     return (
         not {table.id, *table.parent_ids}.isdisjoint(target.tables)

@@ -42,7 +42,7 @@ async def read_holds(kv: KV) -> list[ProtectedTimestamp]:
     ]
 
 
-class Holds:
+class ProtectedTimestamps:
     """The protected timestamps of one backup location."""
 
     def __init__(self, kv: KV, address: str) -> None:

@@ -116,14 +116,14 @@ class Selection:
             )
             self.made[free.id] = free
             self._add_needs(free, database_id)
-            if (own := self._namesake(free, database_id)) is not None:
+            if (own := self._existing_object(free, database_id)) is not None:
                 self.standing[self.made.pop(free.id).id] = own.id
 
     def _id_here(self, one: int) -> int:
         """Map an id of the backup to the cluster's id, or to 0 if the object is still to be created."""
         return self.standing.get(one, 0 if one in self.made else one)
 
-    def _namesake(self, one: Any, database_id: int) -> Descriptor | None:
+    def _existing_object(self, one: Any, database_id: int) -> Descriptor | None:
         if isinstance(one, SchemaDesc):
             return self._here.schema(one.name, database_id)
         one = renumbered(one, self._id_here)

@@ -28,7 +28,7 @@ from txndb.sql.functions import function_exists
 from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Each, Expr, MakeArray, Operand, SetCall, walk
+from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
@@ -114,7 +114,7 @@ def bind_routine(
         ]
         resolver.calls[node.pos] = function.id, casts
     if function.aggregate or node.pos:  # other calls check EXECUTE when they run
-        st.demands.functions.append(function)
+        st.required_privileges.functions.append(function)
     return _call(binder, node, function, found, args, defined)
 
 
@@ -199,7 +199,7 @@ def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | Non
         return binder.in_domain(call, domain_id)
     row = field_at(Operand(RECORD), 0, result)
     tested = binder.in_domain(row, domain_id)
-    return _as_set(call if tested is row else Each(result, call, tested), node)
+    return _as_set(call if tested is row else CheckElements(result, call, tested), node)
 
 
 def has_side_effects(exprs: Iterable[Expr]) -> bool:

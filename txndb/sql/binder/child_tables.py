@@ -10,14 +10,14 @@ from txndb.sql.binder.from_clause import make_scan, over_columns
 from txndb.sql.binder.inheritance import levels_of, partition_condition
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
-from txndb.sql.catalog.inheritance import index_above, members_of, parents_of, table_of
+from txndb.sql.catalog.inheritance import index_above, parents_of, storage_tables_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, transform
 from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, InheritancePlan, InsertPlan
 from txndb.sql.types.core import TEXT
 
 
-def bind_members(st: BindContext, bound: BoundDml) -> InheritancePlan:
+def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
     """Bind the per-table plans of a statement that was bound against the hierarchy's append relation."""
     table = table_of(st.catalog, bound.table.id)
     exprs = over_columns(st, bound.table, bound.columns)
@@ -25,7 +25,7 @@ def bind_members(st: BindContext, bound: BoundDml) -> InheritancePlan:
     assigned = [position for position, _ in bound.assignments]
     keyed = {col.name for level in levels.values() for part in level.key for col in columns_of(part).values()}
     may_move = any(table.column_at(position).name in keyed for position in assigned)
-    members = members_of(st.catalog, table)
+    members = storage_tables_of(st.catalog, table)
     st.calls |= may_move or bound.conflict is not None or any(member.triggers for member in members)
     plans = {member.id: _member(st, bound, member) for member in members}
     return InheritancePlan(table, levels, partition_condition(exprs, table), plans)

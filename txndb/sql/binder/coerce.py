@@ -220,13 +220,13 @@ def unify(st: BindContext, exprs: list[Expr], what: str, *, positions: Sequence[
         try:
             target = common_type(types, what)
         except TxndbError as error:
-            error.position = error.position or _misfit(types, what, positions)
+            error.position = error.position or _mismatch_position(types, what, positions)
             raise
     # The explicit context drops a modifier that the other expressions do not have.
     return [coerce(st, e, target, "e" if e.type.oid == target.oid else "i") for e in exprs]
 
 
-def _misfit(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> int:
+def _mismatch_position(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> int:
     for count, position in enumerate(positions, 1):
         try:
             resolve.common_type(types[:count], what)

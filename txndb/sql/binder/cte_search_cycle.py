@@ -59,10 +59,10 @@ class SearchCycleColumns:
                 raise fail("42601", f'{what} column name "{name}" already used in WITH query column list')
             self.names.append(name)
 
-    def passing_on(self, body: ast.QueryBody) -> ast.QueryBody:
+    def with_added_columns(self, body: ast.QueryBody) -> ast.QueryBody:
         """Rewrite the recursive term to output the parent row's added columns after its own columns."""
         if isinstance(body, ast.Query):
-            return msgspec.structs.replace(body, body=self.passing_on(body.body))
+            return msgspec.structs.replace(body, body=self.with_added_columns(body.body))
         if not isinstance(body, ast.Select):
             raise sql_error(
                 "42601", "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT"

@@ -31,7 +31,7 @@ from txndb.sql.binder.resolver import list_node, type_node
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.subscripts import with_part
-from txndb.sql.binder.targets import ChangeTarget
+from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
 from txndb.sql.catalog.definitions import Definition, Node, Reference
 from txndb.sql.catalog.descriptors import (
@@ -148,7 +148,7 @@ def next_value(sequence_id: int) -> Definition:
 class DmlBinder:
     """Binds one DML statement."""
 
-    target: ChangeTarget
+    target: DmlTarget
 
     def __init__(self, st: BindContext) -> None:
         self.st = st
@@ -157,7 +157,7 @@ class DmlBinder:
     # --- INSERT
 
     def insert(self, node: ast.Insert) -> BoundDml:
-        table = self.aim(node.table, node.with_, "INSERT")
+        table = self.resolve_target(node.table, node.with_, "INSERT")
         source = self._insert_source(table, node)
         alias = node.alias or node.table.name
         scan = make_scan(self.st, table, alias)
@@ -186,10 +186,10 @@ class DmlBinder:
             names=names,
         )
 
-    def aim(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], event: str) -> TableDesc:
+    def resolve_target(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], event: str) -> TableDesc:
         """Resolve the statement's target, and return the table that it modifies."""
         self.st.define(with_, Scope())
-        self.target = ChangeTarget(self.queries, name, event)
+        self.target = DmlTarget(self.queries, name, event)
         return self.target.table
 
     def insert_columns(self, node: ast.Insert, width: int) -> list[ColumnDesc]:
@@ -225,7 +225,7 @@ class DmlBinder:
         )
         self._check_width(places, targets, node)
         types = [TEXT if node.parts and node.parts[at] else column_type(c) for at, c in enumerate(targets)]
-        plan = self.queries.settle_unknown(plan, types)
+        plan = self.queries.coerce_unknown_outputs(plan, types)
         exprs = self.queries.exprs(Scope(), "INSERT")
         values = [(at, *pair) for at, pair in enumerate(zip(plan.columns, places, strict=True))]
         return Project(
@@ -235,7 +235,7 @@ class DmlBinder:
     def _insert_values(self, body: ast.Values, cols: tuple[Col, ...], node: ast.Insert) -> Logical:
         exprs = self.queries.exprs(Scope(), "VALUES")
         if any(isinstance(value, ast.FieldSelect) and value.field == "*" for value in body.rows[0]):
-            body = replace(body, rows=tuple(tuple(self._written_out(row)) for row in body.rows))
+            body = replace(body, rows=tuple(tuple(self._expand_stars(row)) for row in body.rows))
         targets = self.insert_columns(node, len(body.rows[0]))
         rows: list[tuple[Expr, ...]] = []
         for row in body.rows:
@@ -247,7 +247,7 @@ class DmlBinder:
             rows.append(all_inlined(self.st, exprs.applies, stored))
         return ValuesRows(cols, tuple(rows))
 
-    def _written_out(self, row: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
+    def _expand_stars(self, row: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
         """Expand each `(value).*` into its fields."""
         for value in row:
             if isinstance(value, ast.FieldSelect) and value.field == "*":
@@ -410,7 +410,7 @@ class DmlBinder:
     # --- UPDATE and DELETE
 
     def update(self, node: ast.Update) -> BoundDml:
-        table = self.aim(node.table, node.with_, "UPDATE")
+        table = self.resolve_target(node.table, node.with_, "UPDATE")
         alias = node.alias or node.table.name
         scan = self.target.rows(alias)
         plan, scope = self._where(scan, alias, node.from_, node.where)
@@ -439,7 +439,7 @@ class DmlBinder:
         )
 
     def delete(self, node: ast.Delete) -> BoundDml:
-        table = self.aim(node.table, node.with_, "DELETE")
+        table = self.resolve_target(node.table, node.with_, "DELETE")
         alias = node.alias or node.table.name
         scan = self.target.rows(alias, Lock.UPDATE)
         plan, scope = self._where(scan, alias, node.using, node.where)

@@ -16,15 +16,15 @@ from txndb.sql.plan.physical import POLICY_CHECK, MergeAction
 from txndb.sql.types.core import BOOL
 
 
-def with_rights(binder: DmlBinder, bound: BoundDml) -> BoundDml:
+def with_privilege_checks(binder: DmlBinder, bound: BoundDml) -> BoundDml:
     events = [action.event for action in bound.actions if action.event] if bound.actions else [bound.kind]
     if bound.conflict is not None and bound.conflict.update:
         events.append("UPDATE")
-    demand = binder.target.demand([LETTERS[event] for event in events] or [SELECT])
-    if not binder.st.demands.is_restricted(demand, bound.table):
+    required = binder.target.require([LETTERS[event] for event in events] or [SELECT])
+    if not binder.st.required_privileges.is_restricted(required, bound.table):
         return bound
-    policies = Policies(binder.queries, demand, bound.table, bound.columns)
-    return _restricted(bound, policies, events, ["SELECT"] * (SELECT in demand.columns))
+    policies = Policies(binder.queries, required, bound.table, bound.columns)
+    return _restricted(bound, policies, events, ["SELECT"] * (SELECT in required.columns))
 
 
 def _restricted(bound: BoundDml, policies: Policies, events: list[str], reading: list[str]) -> BoundDml:

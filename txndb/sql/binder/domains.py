@@ -18,13 +18,13 @@ from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Each, Expr, Let, Operand, transform
+from txndb.sql.plan.expr import Call, CheckElements, Col, Expr, Let, Operand, transform
 from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, is_type_name, type_by_oid
 
 VALUE = "value"
 
 
-class Binder(Protocol):
+class ExprBinderForDomains(Protocol):
     """The part of the expression binder that domains need."""
 
     def bind_condition(self, node: ast.Expr, what: str) -> Expr:
@@ -66,7 +66,11 @@ def base_type(domain: TypeDesc) -> SqlType:
 
 
 def bind_check(
-    st: BindContext, text: ast.Expr, type_: SqlType, binder: Callable[[Scope], Binder], value: Expr
+    st: BindContext,
+    text: ast.Expr,
+    type_: SqlType,
+    binder: Callable[[Scope], ExprBinderForDomains],
+    value: Expr,
 ) -> Expr:
     """Bind a domain's CHECK condition, with `value` in place of VALUE."""
     column = st.new_col(type_, VALUE)
@@ -77,7 +81,9 @@ def bind_check(
     return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
 
 
-def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], Binder]) -> Expr:
+def constrained(
+    st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], ExprBinderForDomains]
+) -> Expr:
     """Wrap a value in domain checks. `domain_id` applies to the value or to its array elements, and the fields of a row
     value are checked against their own domains."""
     if not domain_id and value.type.oid < ROW_TYPES:
@@ -89,7 +95,7 @@ def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[
     operand = Operand(element or value.type)
     if element is not None:
         test = constrained(st, operand, domain_id, binder)
-        return value if test is operand else Each(value.type, value, test)
+        return value if test is operand else CheckElements(value.type, value, test)
     fields = zip(all_fields(st, operand), attributes_of(st.catalog, value.type.oid), strict=True)
     tests = [
         test for (_, field), c in fields if (test := constrained(st, field, c.domain_id, binder)) is not field
@@ -103,7 +109,9 @@ def _first(value: Any, *_: Any) -> Any:
     return value
 
 
-def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Scope], Binder]) -> Expr:
+def checked(
+    st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Scope], ExprBinderForDomains]
+) -> Expr:
     """Wrap a value in the NOT NULL and CHECK constraints of one domain."""
     if not (domain.not_null or domain.checks):
         return value

@@ -38,7 +38,7 @@ from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.binder.row_subqueries import RowQuery
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.srf import call_of
-from txndb.sql.binder.subqueries import outer_aggregate, where_reached, with_applies
+from txndb.sql.binder.subqueries import guard_subqueries, outer_aggregate, with_applies
 from txndb.sql.binder.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.user_aggregates import as_aggregate
 from txndb.sql.binder.windows import Windows, bind_call, is_window_function
@@ -55,13 +55,13 @@ from txndb.sql.plan.expr import (
     Col,
     Const,
     Expr,
-    Extreme,
     Grouping,
     InSet,
     IsDistinct,
     IsTest,
     Let,
     MakeArray,
+    MinMax,
     Not,
     Operand,
     Or,
@@ -248,7 +248,7 @@ class ExprBinder:
         st, first = self.st, len(self.applies)
         before, st.calls = st.calls, False
         made = bind()
-        made = inlined(st, self.applies, made, first) if st.calls else where_reached(self, made, first)
+        made = inlined(st, self.applies, made, first) if st.calls else guard_subqueries(self, made, first)
         st.calls |= before
         return made
 
@@ -325,7 +325,7 @@ class ExprBinder:
         chain: list[Scope] = []
         if node.qualifier:
             table = node.qualifier[-1]
-            chain = list(takewhile(lambda scope: not scope.has_table(table), self.scope.outwards()))
+            chain = list(takewhile(lambda scope: not scope.has_table(table), self.scope.enclosing_scopes()))
             found = chain[-1].parent if chain else self.scope
             if found is None or (node.qualifier[1:] and not st.has_schema(node.qualifier[-2])):
                 raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
@@ -848,7 +848,7 @@ class ExprBinder:
         probe = Col(args[0].type, -1)
         less = self.operator("<", probe, probe, node.pos)
         assert isinstance(less, Call)
-        return Extreme(args[0].type, tuple(args), name == "greatest", fns.binary_callable(self.st, less))
+        return MinMax(args[0].type, tuple(args), name == "greatest", fns.binary_callable(self.st, less))
 
 
 def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[Any]) -> Any:
@@ -973,14 +973,16 @@ def _through(statement: BindContext, chain: list[Scope], col: Expr) -> Expr:
         table = next((c.table for c in top.parent.columns if c.col == col), "")
         detail = "The combining JOIN type must be INNER or LEFT for a LATERAL reference."
         raise sql_error("42P10", f'invalid reference to FROM-clause entry for table "{table}"', detail=detail)
-    return top.handed_down(statement, col)
+    return top.outer_param(statement, col)
 
 
 def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
     if len(node.parts) > 4:
         message = f"improper qualified name (too many dotted names): {'.'.join(node.parts)}"
         return sql_error("42601", message, position=node.pos)
-    if len(node.parts) > 2 and all(s.schemas.get(node.parts[-2]) != node.parts[-3] for s in scope.outwards()):
+    if len(node.parts) > 2 and all(
+        s.schemas.get(node.parts[-2]) != node.parts[-3] for s in scope.enclosing_scopes()
+    ):
         table = node.parts[-2]
         return sql_error(
             "42P01",

@@ -7,7 +7,7 @@ table that the statement may reach. DDL on any other table, related or not, does
 from __future__ import annotations
 
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc
-from txndb.sql.catalog.inheritance import family_of, parents_of, table_of
+from txndb.sql.catalog.inheritance import hierarchy_of, parents_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 
 
@@ -37,7 +37,7 @@ def use_parents(catalog: Catalog, table: TableDesc, changed: frozenset[int] | No
 
 def _use_partitions(catalog: Catalog, table: TableDesc) -> None:
     if table.strategy:
-        family_of(catalog, table)
+        hierarchy_of(catalog, table)
 
 
 def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:

@@ -13,20 +13,20 @@ from typing import Protocol
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.inheritance import PROBES, expand_inheritance, is_family, levels_of, table_oid
-from txndb.sql.binder.joins import bind_join, joined, looks_back
+from txndb.sql.binder.inheritance import PROBES, expand_inheritance, has_descendants, levels_of, table_oid
+from txndb.sql.binder.joins import bind_join, joined, may_be_lateral
 from txndb.sql.binder.policies import readable
 from txndb.sql.binder.recursion import bind_recursive, names_itself, reference
 from txndb.sql.binder.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.sampling import sampled
-from txndb.sql.binder.scope import BindContext, Change, Cte, Scope, ScopeColumn
+from txndb.sql.binder.scope import BindContext, Cte, ModifyingCte, Scope, ScopeColumn
 from txndb.sql.binder.table_functions import bind_functions
 from txndb.sql.binder.views import bind_view
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc, holds_index_expression
-from txndb.sql.catalog.inheritance import members_of
+from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
@@ -47,7 +47,7 @@ from txndb.sql.plan.logical import (
 from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
 
 
-class QueryBinder(Protocol):
+class QueryBinderForFrom(Protocol):
     """The part of the query binder that FROM needs."""
 
     st: BindContext
@@ -58,7 +58,7 @@ class QueryBinder(Protocol):
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """Bind one operand of a set operation."""
 
-    def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
+    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
         """Coerce the plan's untyped constants to these types."""
 
     def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
@@ -68,33 +68,33 @@ class QueryBinder(Protocol):
         """Return an expression binder."""
 
 
-def bind_from(binder: QueryBinder, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
+def bind_from(binder: QueryBinderForFrom, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
     """Bind the FROM items into `scope` as a cross join. No items yield one row without columns."""
     plan: Logical | None = None
     for item in items:
-        names, lateral = scope.beside(), Scope(scope)
-        right = bind_item(binder, item, names, lateral if plan is not None and looks_back(item) else None)
+        names, lateral = scope.sibling(), Scope(scope)
+        right = bind_item(binder, item, names, lateral if plan is not None and may_be_lateral(item) else None)
         scope.merge(names)
         plan = right if plan is None else joined(binder.st, "INNER", plan, right, [], lateral)
     return plan if plan is not None else ValuesRows((), ((),))
 
 
-def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
+def bind_item(binder: QueryBinderForFrom, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
     plan = _item(binder, item, scope, lateral)
     scope.plans = dict.fromkeys(scope.tables, plan) | scope.plans
     return plan
 
 
-def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
+def _item(binder: QueryBinderForFrom, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     match item:
         case ast.TableRef():
             return _table(binder, item, scope)
         case ast.SampledTable():
-            exprs = binder.exprs(scope.beside(), "functions in FROM")
+            exprs = binder.exprs(scope.sibling(), "functions in FROM")
             return _table(binder, item.table, scope, partial(sampled, exprs, item))
         case ast.SubqueryRef():
-            plan, names = binder.bind_query(item.query, lateral or scope.beside())
+            plan, names = binder.bind_query(item.query, lateral or scope.sibling())
             alias = item.alias.name if item.alias else ""
             _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
             _resolve_derived(binder.st, item, scope)
@@ -134,7 +134,10 @@ def _resolve_derived(st: BindContext, item: ast.FromItem, scope: Scope, *, named
 
 
 def _table(
-    binder: QueryBinder, item: ast.TableRef, scope: Scope, some: Callable[[Logical], Logical] | None = None
+    binder: QueryBinderForFrom,
+    item: ast.TableRef,
+    scope: Scope,
+    some: Callable[[Logical], Logical] | None = None,
 ) -> Logical:
     plan = _all_rows(binder, item, scope)
     if resolver := binder.st.resolving(item):
@@ -153,18 +156,18 @@ def _table(
     return readable(binder, plan, rows) if isinstance(plan, Scan) else rows
 
 
-def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
+def _all_rows(binder: QueryBinderForFrom, item: ast.TableRef, scope: Scope) -> Logical:
     st = binder.st
     if item.name.schema is None:
         found = st.find_cte(item.name.name)
         if found is not None:
-            return _common_table(binder, item, scope, found)
+            return _bind_cte_reference(binder, item, scope, found)
     relation = st.find_relation(item.name)
     alias = item.alias.name if item.alias else item.name.name
     scope.schemas[alias] = "" if item.alias else item.name.schema or _schema_of(st, relation)
     if isinstance(relation, VirtualTable):
         cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
-        st.demands.on_system(relation)
+        st.required_privileges.on_system(relation)
         st.reads_catalog = True
         before = len(scope.columns)
         _name_columns(binder.st, scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
@@ -172,16 +175,16 @@ def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
         return VirtualScan(tuple(cols), relation, alias)
-    demand = st.demands.on(relation)
-    demand.add(SELECT)
+    required = st.required_privileges.on(relation)
+    required.add(SELECT)
     if isinstance(relation, ViewDesc | SequenceDesc):
         if isinstance(relation, ViewDesc):
-            with st.demands.through(demand):
+            with st.required_privileges.through(required):
                 plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
         else:
             plan, names = _sequence_row(binder, relation)
         _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
-        scope.read_from(demand)
+        scope.read_from(required)
         return plan
     scan = named_scan(st, relation, alias, only=item.name.only)
     relation = scan.table
@@ -189,8 +192,8 @@ def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
     _name_columns(
         binder.st, scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos
     )
-    scope.read_from(demand)
-    st.demands.of_scans[scan.columns[0].id] = demand
+    scope.read_from(required)
+    st.required_privileges.of_scans[scan.columns[0].id] = required
     for stored, col in zip(relation.columns, scan.columns, strict=True):
         if stored.position == relation.primary.columns[0]:
             scope.marks[alias] = col
@@ -218,7 +221,7 @@ def _schema_of(st: BindContext, relation: Relation | VirtualTable) -> str:
     return schema.name if schema is not None else ""
 
 
-def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
+def _sequence_row(binder: QueryBinderForFrom, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
     """Bind a sequence as a relation with one row."""
     st = binder.st
     oid = Const(type_by_oid(26), sequence.id)
@@ -234,11 +237,11 @@ def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical,
 
 def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> Scan:
     """Build the scan for a table name, including its partitions or inheritance children."""
-    if not is_family(table, only=only):
+    if not has_descendants(table, only=only):
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
     shared, members = {col.name: col for col in scan.columns[:-2]}, []
-    for member in () if only else members_of(st.catalog, table):
+    for member in () if only else storage_tables_of(st.catalog, table):
         own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
         members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))
@@ -286,14 +289,14 @@ def _no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
     raise FeatureNotSupportedError("cannot use subquery in index expression", position=query.pos)
 
 
-def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
+def _bind_cte_reference(binder: QueryBinderForFrom, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
     """Bind a reference to a CTE. Each reference binds the CTE's query again, unless it is volatile."""
     cte = common.table
     recursion = next((r for r in binder.st.recursions if r.table is cte), None)
     if recursion is not None:
         plan, names = reference(binder.st, recursion, scope, item.pos)
     else:
-        plan, names = _common_rows(binder, common, item.pos)
+        plan, names = _bind_cte_rows(binder, common, item.pos)
     if len(cte.columns) > len(names):
         raise sql_error(
             "42P10",
@@ -309,17 +312,17 @@ def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common:
     return plan
 
 
-def _common_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logical, list[str]]:
+def _bind_cte_rows(binder: QueryBinderForFrom, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """Bind a CTE's query, which sees only the CTEs that were defined before it."""
     st, cte = binder.st, common.table
     if not isinstance(cte.query, ast.Query):
-        return _changed_rows(binder, common, position)
+        return _bind_returning_rows(binder, common, position)
     number = next((i for i, (known, *_) in enumerate(st.shared) if known is cte), None)
     if number is None:
         saved, st.ctes = st.ctes, st.ctes[: common.level]
         known, first_id = len(common.scope.outer), st.next_column_id
         try:
-            plan, names = bind_common(binder, cte, common.scope)
+            plan, names = bind_cte(binder, cte, common.scope)
         finally:
             st.ctes = saved
         if not is_volatile_plan(plan):
@@ -340,7 +343,7 @@ def _common_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logic
     return Shared(columns, plan, number), names
 
 
-def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
+def bind_cte(binder: QueryBinderForFrom, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
     """Bind a CTE's query. The caller has put the CTEs that it may see in scope."""
     st = binder.st
     if any(cte is other for other in st.being_bound):
@@ -350,40 +353,40 @@ def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tupl
     st.being_bound.append(cte)
     try:
         if cte.recursive and names_itself(cte):
-            return bind_recursive(binder, cte, scope.beside())
+            return bind_recursive(binder, cte, scope.sibling())
         if cte.search or cte.cycle:
             raise sql_error("42601", "WITH query is not recursive", position=cte.pos)
         assert isinstance(cte.query, ast.Query)  # see `BindContext.define`
-        return binder.bind_query(cte.query, scope.beside())
+        return binder.bind_query(cte.query, scope.sibling())
     finally:
         st.being_bound.pop()
 
 
-def plan_change(st: BindContext, common: Cte) -> Change:
+def plan_modifying_cte(st: BindContext, common: Cte) -> ModifyingCte:
     """Return the plan of a data-modifying CTE, which is built at the first reference."""
     if common.table.recursive and names_itself(common.table):
         message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
         raise sql_error("42P19", message, position=common.table.pos)
-    if st.plan_change is None:
+    if st.plan_modifying_cte is None:
         raise FeatureNotSupportedError("views must not contain data-modifying statements in WITH")
     for change in st.changes:
         if change.table is common.table:
             return change
     saved, st.ctes = st.ctes, st.ctes[: common.level]
     try:
-        plan = st.plan_change(common.table.query)
+        plan = st.plan_modifying_cte(common.table.query)
     finally:
         st.ctes = saved
     st.recursions_done += 1
-    change = Change(common.table, len(st.recursions) + st.recursions_done - 1, plan)
+    change = ModifyingCte(common.table, len(st.recursions) + st.recursions_done - 1, plan)
     st.changes.append(change)
     return change
 
 
-def _changed_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logical, list[str]]:
+def _bind_returning_rows(binder: QueryBinderForFrom, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """Bind a reference to the RETURNING rows of a data-modifying CTE."""
     st, cte = binder.st, common.table
-    change = plan_change(st, common)
+    change = plan_modifying_cte(st, common)
     if change.plan.output is None:
         message = f'WITH query "{cte.name}" does not have a RETURNING clause'
         raise sql_error("0A000", message, position=position)
@@ -391,8 +394,10 @@ def _changed_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logi
     return WorkingRows(columns, change.number), [column.name for column in change.plan.output]
 
 
-def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
-    exprs = binder.exprs(lateral or scope.beside(), "functions in FROM")
+def _function(
+    binder: QueryBinderForFrom, item: ast.FunctionRef, scope: Scope, lateral: Scope | None
+) -> Logical:
+    exprs = binder.exprs(lateral or scope.sibling(), "functions in FROM")
     plan, names, alias, results = bind_functions(exprs, item)
     _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
     if resolver := binder.st.resolving(item):
@@ -405,7 +410,7 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
     return plan
 
 
-def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | None) -> Logical:
+def _join(binder: QueryBinderForFrom, item: ast.Join, scope: Scope, before: Scope | None) -> Logical:
     plan, names = bind_join(binder, partial(bind_item, binder), item, scope, before)
     if item.alias is None:
         scope.merge(names)
@@ -425,7 +430,7 @@ def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | Non
     return plan
 
 
-def check_unreferenced_ctes(binder: QueryBinder) -> None:
+def check_unreferenced_ctes(binder: QueryBinderForFrom) -> None:
     """Bind the CTEs that nothing references. They do not run, but must be valid."""
     st = binder.st
     while st.unnamed:
@@ -433,6 +438,6 @@ def check_unreferenced_ctes(binder: QueryBinder) -> None:
         st.ctes, table, scope = visible[: common.level], common.table, common.scope
         yield_point(len(st.ctes) // 256)
         if isinstance(table.query, ast.Query):
-            bind_common(binder, table, scope)
+            bind_cte(binder, table, scope)
         else:
-            plan_change(st, Cte(table, len(st.ctes), scope))
+            plan_modifying_cte(st, Cte(table, len(st.ctes), scope))

@@ -328,11 +328,13 @@ def catalog_rows(
     return (_catalog_call(st, name, args, found),), [(type_by_oid(c.type_oid), c.name) for c in found.columns]
 
 
-def lockstep_calls(call: ast.FunctionCall, beside: tuple[ast.FunctionCall, ...]) -> list[ast.FunctionCall]:
+def lockstep_calls(
+    call: ast.FunctionCall, more_calls: tuple[ast.FunctionCall, ...]
+) -> list[ast.FunctionCall]:
     """Return the calls of a FROM item. `unnest(a, b)` counts as two."""
     if call.name[-1] == "unnest" and len(call.args) > 1:
         return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
-    return [by_position(one) for one in (call, *beside)]
+    return [by_position(one) for one in (call, *more_calls)]
 
 
 Results = list[tuple[SqlType, str]]

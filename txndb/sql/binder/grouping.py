@@ -21,9 +21,9 @@ from txndb.sql.plan.expr import (
     Col,
     Const,
     Expr,
+    ExprIndex,
     Grouping,
     Param,
-    Places,
     columns_of,
     is_volatile,
     transform,
@@ -64,7 +64,7 @@ def group(
     key_cols, rest = made.columns[: len(groups)], made.columns[len(groups) :]
     aggregate_cols, grouping_cols = rest[: len(aggregates)], rest[len(aggregates) :]
 
-    key_places, aggregate_places = Places(keys), Places(aggregates)
+    key_places, aggregate_places = ExprIndex(keys), ExprIndex(aggregates)
 
     def replace(node: Expr) -> Expr | None:
         if isinstance(node, Aggregate):
@@ -111,7 +111,7 @@ def _found(exprs: list[Expr], kind: type[N]) -> list[N]:
 
 def _distinct(exprs: Iterable[N]) -> list[N]:
     """Deduplicate expressions. Equal volatile expressions stay distinct unless they are the same object."""
-    places = Places()
+    places = ExprIndex()
     return [expr for expr in exprs if places.add(expr)]
 
 

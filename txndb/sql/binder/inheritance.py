@@ -16,8 +16,8 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc
-from txndb.sql.catalog.inheritance import ancestors_of, family_of, shown_columns
-from txndb.sql.catalog.partition_bounds import PartitionBounds, division_of
+from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, shown_columns
+from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import BOOL, RECORD, type_by_oid
@@ -28,7 +28,7 @@ PROBES: Final = 4
 _OID: Final = type_by_oid(26)
 
 
-def is_family(table: TableDesc, *, only: bool) -> bool:
+def has_descendants(table: TableDesc, *, only: bool) -> bool:
     """Whether the table's name also covers the rows of partitions or inheritance children."""
     return bool(table.strategy or (table.child_ids and not only))
 
@@ -77,8 +77,8 @@ def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
     """Return the `PartitionLevel` of this table and of each partitioned table below it, by table id."""
     catalog = exprs.st.catalog
     return {
-        one.id: PartitionLevel(one, division_of(catalog, one), partition_key(exprs, one))
-        for one in family_of(catalog, table)
+        one.id: PartitionLevel(one, bounds_of(catalog, one), partition_key(exprs, one))
+        for one in hierarchy_of(catalog, table)
         if one.strategy
     }
 
@@ -87,11 +87,11 @@ def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:
     """Bind the partition constraint: whether a row routes to this table at every level. It is never NULL."""
     catalog, tests = exprs.st.catalog, []
     for parent in ancestors_of(catalog, table):
-        takes = partial(_takes, division_of(catalog, parent), table.id)
+        takes = partial(_takes, bounds_of(catalog, parent), table.id)
         tests.append(Call(BOOL, f"is in {table.id}", partition_key(exprs, parent), takes, strict=False))
         table = parent
     return And(BOOL, tuple(tests)) if len(tests) > 1 else tests[0] if tests else Const(BOOL, True)
 
 
-def _takes(division: PartitionBounds, table_id: int, *key: Any) -> bool:
-    return division.find(key) == table_id
+def _takes(partition_bounds: PartitionBounds, table_id: int, *key: Any) -> bool:
+    return partition_bounds.find(key) == table_id

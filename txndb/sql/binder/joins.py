@@ -16,7 +16,7 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.resolver import list_node, type_node
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
-from txndb.sql.binder.subqueries import where_reached
+from txndb.sql.binder.subqueries import guard_subqueries
 from txndb.sql.catalog.definitions import node
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, Param, transform
@@ -28,7 +28,7 @@ PRESENT: Final = "(present)"
 BindItem = Callable[[ast.FromItem, Scope, Scope | None], Logical]
 
 
-class QueryBinder(Protocol):
+class QueryBinderForJoins(Protocol):
     """The part of the query binder that joins need."""
 
     st: BindContext
@@ -37,23 +37,23 @@ class QueryBinder(Protocol):
         """Return an expression binder."""
 
 
-def looks_back(item: ast.FromItem) -> bool:
+def may_be_lateral(item: ast.FromItem) -> bool:
     """Whether a FROM item, or an item that it joins, may refer to the items before it."""
     return getattr(item, "lateral", False) or isinstance(item, ast.FunctionRef | ast.Join)
 
 
 def bind_join(
-    binder: QueryBinder, bind_item: BindItem, item: ast.Join, scope: Scope, before: Scope | None
+    binder: QueryBinderForJoins, bind_item: BindItem, item: ast.Join, scope: Scope, before: Scope | None
 ) -> tuple[Logical, Scope]:
     """Return a join's plan and scope. `before` is the scope outside the join that its lateral items may read."""
     kind = "INNER" if item.kind == "CROSS" else item.kind
-    left_names, right_names, names = scope.beside(), scope.beside(), scope.beside()
-    left = bind_item(item.left, left_names, before if looks_back(item.left) else None)
-    visible = (before or scope).beside()
+    left_names, right_names, names = scope.sibling(), scope.sibling(), scope.sibling()
+    left = bind_item(item.left, left_names, before if may_be_lateral(item.left) else None)
+    visible = (before or scope).sibling()
     visible.merge(left_names)
     lateral = Scope(visible)
     visible.forbidden = kind in ("RIGHT", "FULL")
-    right = bind_item(item.right, right_names, lateral if looks_back(item.right) else None)
+    right = bind_item(item.right, right_names, lateral if may_be_lateral(item.right) else None)
     left = marked(binder.st, left, left_names) if kind in ("RIGHT", "FULL") else left
     right = marked(binder.st, right, right_names) if kind in ("LEFT", "FULL") else right
     names.merge(left_names)
@@ -93,7 +93,7 @@ def joined(
         return Join(columns, kind, left, right, tuple(conditions))
 
     def of_left(node: Expr) -> Param | None:
-        return lateral.handed_down(st, node) if isinstance(node, Col) and node in left.columns else None
+        return lateral.outer_param(st, node) if isinstance(node, Col) and node in left.columns else None
 
     if conditions:
         right = Filter(right.columns, right, tuple(transform(condition, of_left) for condition in conditions))
@@ -107,7 +107,7 @@ def _with_subqueries(
 ) -> tuple[Logical, Logical, Expr]:
     """Place the subqueries of an outer join's condition, which cannot be evaluated above the join. A subquery that
     reads one side is applied to that side. One that reads both, or is volatile, is inlined."""
-    condition = where_reached(exprs, condition, 0)
+    condition = guard_subqueries(exprs, condition, 0)
     sides, of_both = [left, right], []
     for subquery in list(exprs.applies):
         _, plan, _, outer = subquery

@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.binder.policies import QueryBinder, lockable
+from txndb.sql.binder.policies import QueryBinderForPolicies, lockable
 from txndb.sql.binder.scope import Scope
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
@@ -36,7 +36,7 @@ Wanted = dict[int, tuple[Lock, str]]
 
 
 def bind_locking(
-    queries: QueryBinder, clauses: Sequence[ast.Locking], plan: Logical, scope: Scope
+    queries: QueryBinderForPolicies, clauses: Sequence[ast.Locking], plan: Logical, scope: Scope
 ) -> tuple[Logical, tuple[LockTarget, ...]]:
     """Return the plan with its scans locking, and the tables whose rows `ClaimRows` has to lock."""
     wanted: Wanted = {}
@@ -111,7 +111,7 @@ def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
     return Project((*plan.columns, *more), plan.input, (*plan.exprs, *more))
 
 
-def _with_locks(queries: QueryBinder, plan: Logical, wanted: Wanted) -> Logical:
+def _with_locks(queries: QueryBinderForPolicies, plan: Logical, wanted: Wanted) -> Logical:
     if isinstance(plan, Scan) and plan.columns[0].id in wanted:
         lock, policy = wanted[plan.columns[0].id]
         lock = Lock.NONE if policy == "SKIP LOCKED" else lock

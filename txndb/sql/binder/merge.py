@@ -24,7 +24,7 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     found = st.find_relation(node.table)
     if isinstance(found, ViewDesc) or (isinstance(found, TableDesc) and found.query):
         raise FeatureNotSupportedError(f'cannot execute MERGE on relation "{found.name}"')
-    table = binder.aim(node.table, node.with_, "UPDATE")
+    table = binder.resolve_target(node.table, node.with_, "UPDATE")
     alias = node.alias or table.name
     rows = binder.target.rows(alias)
     own, source, both = binder.target.scope(rows.columns, alias), Scope(), Scope()

@@ -17,7 +17,7 @@ from txndb.errors import sql_error
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inheritance import table_oid
 from txndb.sql.binder.inline_subqueries import all_inlined
-from txndb.sql.binder.privileges import Demand
+from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.resolver import OWN_TABLE, name_stored_columns
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
@@ -33,7 +33,7 @@ from txndb.sql.plan.logical import Barrier, Filter, Logical, Scan
 from txndb.sql.types.core import BOOL
 
 
-class QueryBinder(Protocol):
+class QueryBinderForPolicies(Protocol):
     """The part of the query binder that policies need."""
 
     st: BindContext
@@ -42,7 +42,7 @@ class QueryBinder(Protocol):
         """Return an expression binder."""
 
 
-def policy_binder(queries: QueryBinder, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+def policy_binder(queries: QueryBinderForPolicies, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
     """Return a binder over a row of the table. The columns that a policy reads there need no privilege."""
     scope = Scope()
     scope.tables.append(table.name)
@@ -57,16 +57,22 @@ def policy_binder(queries: QueryBinder, table: TableDesc, cols: Sequence[Col]) -
 class Policies:
     """The policies that restrict one role on a table, bound over the columns of one scan."""
 
-    def __init__(self, queries: QueryBinder, demand: Demand, table: TableDesc, cols: Sequence[Col]) -> None:
+    def __init__(
+        self,
+        queries: QueryBinderForPolicies,
+        required: RelationPrivileges,
+        table: TableDesc,
+        cols: Sequence[Col],
+    ) -> None:
         if not queries.st.info.row_security:
             raise sql_error(
                 "42501", f'query would be affected by row-level security policy for table "{table.name}"'
             )
-        self._st, self._authority, self._table = queries.st, demand.authority, table
+        self._st, self._acl_checker, self._table = queries.st, required.acl_checker, table
         self._exprs = policy_binder(queries, table, cols)
 
     def _bound(self, policy: PolicyDesc, text: Definition) -> Expr:
-        name, under_way = self._table.name, self._st.demands.in_policies
+        name, under_way = self._table.name, self._st.required_privileges.in_policies
         if text is NOT_FOR_THE_PAST:
             detail = "It reads other tables, calls a function, or its table has other columns now."
             raise sql_error(
@@ -76,7 +82,7 @@ class Policies:
         if self._table.id in under_way and any(isinstance(part, ast.Query) for part in nodes_in(node)):
             raise sql_error("42P17", f'infinite recursion detected in policy for relation "{name}"')
         under_way.append(self._table.id)
-        with inside_definition(self._st, self._authority):
+        with inside_definition(self._st, self._acl_checker):
             bound = self._exprs.bind_condition(node, "POLICY")
         under_way.pop()
         return bound
@@ -87,7 +93,7 @@ class Policies:
         for policy in self._table.policies:
             text = policy.check if new and policy.check is not None else policy.using
             applies = policy.command in ("ALL", command) and any(
-                map(self._authority.acts_for, policy.role_ids)
+                map(self._acl_checker.acts_for, policy.role_ids)
             )
             if text is None or not applies:
                 continue
@@ -125,22 +131,22 @@ def _must_hold(message: str, holds: bool | None) -> bool:
     return True
 
 
-def readable(queries: QueryBinder, scan: Scan, rows: Logical) -> Logical:
+def readable(queries: QueryBinderForPolicies, scan: Scan, rows: Logical) -> Logical:
     """Filter a scan's `rows` by the SELECT policies of its table."""
-    demand = queries.st.demands.of_scans[scan.columns[0].id]
-    if not queries.st.demands.is_restricted(demand, scan.table):
+    required = queries.st.required_privileges.of_scans[scan.columns[0].id]
+    if not queries.st.required_privileges.is_restricted(required, scan.table):
         return rows
-    return Policies(queries, demand, scan.table, scan.columns).visible(rows, "SELECT", widened=True)
+    return Policies(queries, required, scan.table, scan.columns).visible(rows, "SELECT", widened=True)
 
 
-def lockable(queries: QueryBinder, scan: Scan) -> Logical:
+def lockable(queries: QueryBinderForPolicies, scan: Scan) -> Logical:
     """Filter a scan by the UPDATE policies. Locking needs UPDATE on the table and on the views on the way to it."""
-    demands = queries.st.demands
-    demand = demands.of_scans[scan.columns[0].id]
-    above: Demand | None = demand
-    while above is not None and above is not demands.via:
+    required_privileges = queries.st.required_privileges
+    required = required_privileges.of_scans[scan.columns[0].id]
+    above: RelationPrivileges | None = required
+    while above is not None and above is not required_privileges.via:
         above.add(UPDATE)
         above = above.via
-    if not queries.st.demands.is_restricted(demand, scan.table):
+    if not queries.st.required_privileges.is_restricted(required, scan.table):
         return scan
-    return Policies(queries, demand, scan.table, scan.columns).visible(scan, "UPDATE")
+    return Policies(queries, required, scan.table, scan.columns).visible(scan, "UPDATE")

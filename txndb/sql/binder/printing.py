@@ -16,7 +16,7 @@ from txndb.sql.functions import function_exists, is_aggregate
 from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse, quote_literal
-from txndb.sql.parse.walk import nodes_in, rebuilt
+from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import USER_TYPES, is_type_name
 from txndb.sql.types.text.strings import quote_ident
@@ -92,7 +92,7 @@ class SqlRestorer(Restorer):
         return unique_names(names)
 
     def syntax(self, definition: Definition) -> Any:
-        return rebuilt(super().syntax(definition), self._simplified)
+        return transform_tree(super().syntax(definition), self._simplified)
 
     def _simplified(self, node: ast.Node) -> ast.Node:
         """Leave out what PostgreSQL leaves out."""
@@ -185,7 +185,7 @@ def body_statements(context: CatalogContext, function: FunctionDesc) -> list[str
     value = statements[0].body.targets[0].expr
     if not any(isinstance(one, ast.Query) for one in nodes_in(value)):
         names = [argument.name for argument in function.inputs]
-        value = rebuilt(
+        value = transform_tree(
             value,
             lambda n: (
                 ast.ColumnRef((names[n.index - 1],)) if isinstance(n, ast.Param) and names[n.index - 1] else n

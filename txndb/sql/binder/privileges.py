@@ -16,14 +16,14 @@ from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 
 
-class Demand:
+class RelationPrivileges:
     """The privileges that one reference to a relation requires of a role. `via` is the view that references it."""
 
-    __slots__ = ("authority", "columns", "relation", "via")
+    __slots__ = ("acl_checker", "columns", "relation", "via")
 
-    def __init__(self, relation: Relation, authority: AclChecker, via: Demand | None) -> None:
+    def __init__(self, relation: Relation, acl_checker: AclChecker, via: RelationPrivileges | None) -> None:
         self.relation = relation
-        self.authority = authority
+        self.acl_checker = acl_checker
         self.via = via
         self.columns: dict[str, set[int]] = {}
         """The column positions for each privilege. With an empty set, the privilege on any one column is enough."""
@@ -34,8 +34,8 @@ class Demand:
     def check_all(self) -> None:
         for right, positions in self.columns.items():
             if isinstance(self.relation, SequenceDesc):
-                self.authority.must_have(self.relation, right)
-            elif not self.authority.has_columns(self.relation, right, positions):
+                self.acl_checker.must_have(self.relation, right)
+            elif not self.acl_checker.has_columns(self.relation, right, positions):
                 raise denied(self.relation)
 
 
@@ -44,37 +44,37 @@ class RequiredPrivileges:
 
     def __init__(self, user: AclChecker) -> None:
         self.user = user
-        self.via: Demand | None = None
-        self.authority = user
+        self.via: RelationPrivileges | None = None
+        self.acl_checker = user
         """The role whose privileges on relations apply to the part that is being bound."""
         self.functions: list[FunctionDesc] = []
-        self.of_scans: dict[int, Demand] = {}
-        """The demand of each scan, by the id of its first column."""
-        self.filled = 0
+        self.of_scans: dict[int, RelationPrivileges] = {}
+        """The required privileges of each scan, by the id of its first column."""
+        self.fill_target_id = 0
         """The id of the table that the statement's own DDL fills from a query, which needs no privilege on it."""
         self.with_policies = True
         """False while a query is bound only for its names and types."""
         self.in_policies: list[int] = []
         """The tables whose policies are being bound."""
-        self._relations: list[Demand] = []
+        self._relations: list[RelationPrivileges] = []
         self._refused: list[VirtualTable] = []
 
-    def on(self, relation: Relation) -> Demand:
-        self._relations.append(Demand(relation, self.authority, self.via))
+    def on(self, relation: Relation) -> RelationPrivileges:
+        self._relations.append(RelationPrivileges(relation, self.acl_checker, self.via))
         return self._relations[-1]
 
     def on_system(self, table: VirtualTable) -> None:
-        if not table.is_public and not self.authority.superuser:
+        if not table.is_public and not self.acl_checker.superuser:
             self._refused.append(table)
 
-    def is_restricted(self, demand: Demand, table: TableDesc) -> bool:
-        return self.with_policies and demand.authority.is_under_policies(table)
+    def is_restricted(self, required: RelationPrivileges, table: TableDesc) -> bool:
+        return self.with_policies and required.acl_checker.is_under_policies(table)
 
     def inside(self, view: ViewDesc) -> AclChecker:
         return self.user if view.is_set("security_invoker") else self.user.of(view.owner_id)
 
     @contextmanager
-    def through(self, view: Demand) -> Iterator[None]:
+    def through(self, view: RelationPrivileges) -> Iterator[None]:
         outer, self.via = self.via, view
         try:
             yield
@@ -85,8 +85,8 @@ class RequiredPrivileges:
         """Raise 42501 if a required privilege is missing."""
         for table in self._refused:
             raise sql_error("42501", f"permission denied for table {table.name}")
-        for demand in self._relations:
-            if demand.relation.id != self.filled:
-                demand.check_all()
+        for required in self._relations:
+            if required.relation.id != self.fill_target_id:
+                required.check_all()
         for function in self.functions:
             self.user.must_have(function, EXECUTE)

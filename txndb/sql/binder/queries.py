@@ -35,10 +35,10 @@ from txndb.sql.plan.expr import (
     Col,
     Const,
     Expr,
+    ExprIndex,
     Frame,
     MakeArray,
     Param,
-    Places,
     WindowCall,
     columns_of,
     is_volatile,
@@ -90,7 +90,7 @@ class QueryBinder:
     ) -> tuple[Logical, list[str]]:
         """Bind a query in a new scope, whose parent is the enclosing query's. Return its plan and column names.
 
-        With `keep_unknown`, untyped constants in the target list stay untyped, for `settle_unknown`.
+        With `keep_unknown`, untyped constants in the target list stay untyped, for `coerce_unknown_outputs`.
         """
         self.st.define(query.with_, scope)
         try:
@@ -168,7 +168,7 @@ class QueryBinder:
         self, body: ast.Values, scope: Scope, targets: list[SqlType] | None = None
     ) -> tuple[Logical, list[str]]:
         """Bind VALUES. Each column gets a common type, except where `targets` gives the types that INSERT needs."""
-        exprs = self.exprs(scope.beside(), "VALUES")
+        exprs = self.exprs(scope.sibling(), "VALUES")
         rows = [exprs.values_of(ast.RowExpr(row)) for row in body.rows]
         width = len(rows[0])
         for row, values in zip(body.rows, rows, strict=True):
@@ -231,8 +231,8 @@ class QueryBinder:
             if (
                 common != types
             ):  # As in PostgreSQL, the operands so far are combined in the types that they had.
-                inputs, types = [self.retype(self.settle_unknown(combined(), common), common)], common
-            inputs.append(self.retype(self.settle_unknown(right, types), types))
+                inputs, types = [self.retype(self.coerce_unknown_outputs(combined(), common), common)], common
+            inputs.append(self.retype(self.coerce_unknown_outputs(right, types), types))
             if not body.all:
                 for type_, place in zip(types, target_places(body, len(types)), strict=True):
                     fns.must_compare(type_, place)
@@ -242,14 +242,14 @@ class QueryBinder:
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """Bind one operand of a set operation. Its untyped constants stay untyped."""
-        inner = scope.beside()
+        inner = scope.sibling()
         if isinstance(body, ast.Query):
             result = self.bind_query(body, inner, keep_unknown=True)
         else:
             result = self._bind_body(ast.Query(body=body, pos=body.pos), inner, keep_unknown=True)
         return result
 
-    def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
+    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
         """Coerce the plan's untyped constants to `types`, or to text where that is not possible."""
         if not any(c.type.oid == UNKNOWN.oid for c in plan.columns):
             return plan
@@ -584,7 +584,7 @@ class SelectBinder:
         exprs = list(outputs)
         cols = self._columns(names, exprs)
         keys: list[SortItem] = []
-        places = Places(exprs if items else ())
+        places = ExprIndex(exprs if items else ())
         for expr, item in zip(sort_exprs, items, strict=True):
             if isinstance(expr, Const):
                 continue
@@ -651,7 +651,7 @@ class SelectBinder:
         keys: list[SortItem],
     ) -> tuple[Expr, ...]:
         on: list[Expr] = []
-        places = Places(exprs if distinct_by else ())
+        places = ExprIndex(exprs if distinct_by else ())
         for expr in distinct_by:
             at = places.get(expr)
             if at is None:

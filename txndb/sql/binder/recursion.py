@@ -38,7 +38,7 @@ class Recursion(msgspec.Struct):
     """The number of columns that SEARCH and CYCLE added."""
 
 
-class QueryBinder(Protocol):
+class QueryBinderForRecursion(Protocol):
     """The part of the query binder that recursive CTEs need."""
 
     st: BindContext
@@ -46,7 +46,7 @@ class QueryBinder(Protocol):
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """Bind one operand of a set operation."""
 
-    def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
+    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
         """Coerce the plan's untyped constants to these types."""
 
     def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
@@ -127,7 +127,9 @@ def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
     return body
 
 
-def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
+def bind_recursive(
+    binder: QueryBinderForRecursion, table: ast.CommonTable, scope: Scope
+) -> tuple[Logical, list[str]]:
     """Return the plan and the column names of a recursive CTE."""
     st, query = binder.st, table.query
     assert isinstance(query, ast.Query)
@@ -141,17 +143,19 @@ def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) ->
 
 
 def _rounds(
-    binder: QueryBinder, table: ast.CommonTable, body: ast.SetOperation, scope: Scope
+    binder: QueryBinderForRecursion, table: ast.CommonTable, body: ast.SetOperation, scope: Scope
 ) -> tuple[Logical, list[str]]:
     st = binder.st
     base, names = binder.bind_operand(body.left, scope)
-    base = binder.settle_unknown(base, [TEXT if c.type.oid == UNKNOWN.oid else c.type for c in base.columns])
+    base = binder.coerce_unknown_outputs(
+        base, [TEXT if c.type.oid == UNKNOWN.oid else c.type for c in base.columns]
+    )
     if len(table.columns) > len(names):
         return base, names  # the caller reports this error
     names = [*table.columns, *names[len(table.columns) :]]
     trail, second = SearchCycleColumns(binder.exprs(Scope(), "CYCLE"), table, names), body.right
     if trail.names:
-        base, names, second = trail.extended(base), [*names, *trail.names], trail.passing_on(second)
+        base, names, second = trail.extended(base), [*names, *trail.names], trail.with_added_columns(second)
     columns = tuple(st.new_col(c.type, name) for c, name in zip(base.columns, names, strict=False))
     recursion = Recursion(table, names, columns, len(st.recursions) + st.recursions_done, scope.parent)
     recursion.added = len(trail.names)
@@ -166,7 +170,7 @@ def _rounds(
         raise sql_error("42601", "each UNION query must have the same number of columns", position=place)
     _check(step, recursion, body.right)
     types = [c.type for c in columns]
-    step = binder.settle_unknown(step, types)
+    step = binder.coerce_unknown_outputs(step, types)
     places = target_places(body.left, len(types))
     for number, (own, made) in enumerate(zip(types, step.columns, strict=True), 1):
         overall = common_type([own, made.type], "UNION")
@@ -195,7 +199,7 @@ def reference(
         raise sql_error("42P19", message, position=position)
     if any(
         inner.host
-        for inner in takewhile(lambda inner: inner.parent is not recursion.parent, scope.outwards())
+        for inner in takewhile(lambda inner: inner.parent is not recursion.parent, scope.enclosing_scopes())
     ):
         message = f'recursive reference to query "{name}" must not appear within a subquery'
         raise sql_error("42P19", message, position=position)

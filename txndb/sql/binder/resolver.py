@@ -27,7 +27,7 @@ from txndb.sql.catalog.rowtypes import attributes_of, fields_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
-from txndb.sql.parse.walk import rebuilt
+from txndb.sql.parse.walk import transform_tree
 from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import SqlType, type_owner
 
@@ -42,7 +42,7 @@ OWN_TABLE: Final = ""
 def with_unique_positions(tree: T) -> T:
     """Give every node a position of its own. `position >> POSITION_SHIFT` is the original one."""
     numbers = count(1)
-    return rebuilt(tree, lambda one: replace(one, pos=(one.pos << POSITION_SHIFT) + next(numbers)))
+    return transform_tree(tree, lambda one: replace(one, pos=(one.pos << POSITION_SHIFT) + next(numbers)))
 
 
 def type_node(type_: SqlType) -> Node:

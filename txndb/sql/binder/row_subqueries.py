@@ -23,7 +23,7 @@ from txndb.sql.types.ordering import group_key
 Compare = Callable[[Any, Any], Any]
 
 
-class Binder(Protocol):
+class ExprBinderForRows(Protocol):
     """The part of the expression binder that row subqueries need."""
 
     st: BindContext
@@ -38,7 +38,9 @@ class Binder(Protocol):
 class RowQuery:
     """A subquery, and the values that its columns are compared with."""
 
-    def __init__(self, exprs: Binder, values: Sequence[Expr], query: ast.Query, position: int) -> None:
+    def __init__(
+        self, exprs: ExprBinderForRows, values: Sequence[Expr], query: ast.Query, position: int
+    ) -> None:
         self._exprs = exprs
         self._plan, self._inner = exprs.inner_query(query)
         if len(values) != len(self._plan.columns):

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.privileges import Demand, RequiredPrivileges
+from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.binder.resolver import Resolver, list_node
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
@@ -34,8 +34,8 @@ class ScopeColumn(msgspec.Struct):
     starred: bool = True
     listed: bool = True
     """Whether it is one of `table.*`."""
-    source: tuple[Demand, int] | None = None
-    """The demand on its relation, and its position in that relation."""
+    source: tuple[RelationPrivileges, int] | None = None
+    """The privileges required on its relation, and its position in that relation."""
     origin: Node | None = None
     range: int | str | None = None
     """While a definition is resolved: the stored reference to the column, and the FROM item that has it."""
@@ -57,7 +57,7 @@ class Cte(msgspec.Struct):
     """The scope of the query that defines it. It may read the columns of the scopes that enclose that one."""
 
 
-class Change(msgspec.Struct):
+class ModifyingCte(msgspec.Struct):
     """A data-modifying CTE. It runs once, and its rows are stored under its number."""
 
     table: ast.CommonTable
@@ -84,7 +84,7 @@ class BindContext:
         self.catalog = catalog
         self.info = info
         self.virtual = virtual
-        self.demands = RequiredPrivileges(info.authority(catalog))
+        self.required_privileges = RequiredPrivileges(info.acl_checker(catalog))
         self.param_types = param_types
         self.context = context
         """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
@@ -105,14 +105,14 @@ class BindContext:
         self.calls = False
         """Whether an expression may suspend midway, for a user-defined function or a subquery (`sql.bridge`)."""
         self.may_fail: set[int] = set()
-        """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
+        """Columns of subqueries whose errors are raised only where they are read (`subqueries.guard_subqueries`)."""
         self.has_effects = self.may_write = False
         """Whether it calls a volatile built-in such as nextval(), and whether it calls a volatile user function."""
         self.is_top = True
         """Whether the WITH that is bound next is the statement's own."""
-        self.changes: list[Change] = []
+        self.changes: list[ModifyingCte] = []
         """The data-modifying CTEs that have been planned."""
-        self.plan_change: Any = None
+        self.plan_modifying_cte: Any = None
         """The function that plans a data-modifying CTE."""
         self.being_bound: list[ast.CommonTable] = []
         self.recursions: list[Any] = []
@@ -220,7 +220,7 @@ class BindContext:
                 "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
             )
         path = self.schemas_of(name.parts, name.pos)
-        filled = self.catalog.descriptors.get(self.demands.filled)
+        filled = self.catalog.descriptors.get(self.required_privileges.fill_target_id)
         if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # the query means another table
             path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
         for schema in path if name.schema is not None else ("pg_catalog", *path):
@@ -262,7 +262,7 @@ def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Na
         if schema in ("pg_catalog", "information_schema"):
             raise sql_error("42501", f'permission denied to create "{name}"', position=name.pos)
         raise sql_error("3F000", f'schema "{schema}" does not exist', position=name.pos)
-    if schema != info.temporary and not info.authority(statement_catalog).has(found, CREATE):
+    if schema != info.temporary and not info.acl_checker(statement_catalog).has(found, CREATE):
         raise sql_error("42501", f"permission denied for schema {schema}", position=name.pos)
     return found.id
 
@@ -291,20 +291,20 @@ class Scope:
         self.outer: dict[int, tuple[Col, int]] = {}
         """Columns of the parent that this query reads: column id -> (column, parameter)."""
 
-    def beside(self) -> Scope:
+    def sibling(self) -> Scope:
         """Return a new scope at the same query level. It shares the record of outer references."""
         made = Scope(self.parent, self.host)
         made.outer = self.outer
         return made
 
-    def outwards(self) -> Iterator[Scope]:
+    def enclosing_scopes(self) -> Iterator[Scope]:
         """Yield this scope and then the enclosing ones."""
         scope: Scope | None = self
         while scope is not None:
             yield scope
             scope = scope.parent
 
-    def handed_down(self, st: BindContext, column: Col) -> Param:
+    def outer_param(self, st: BindContext, column: Col) -> Param:
         """Return the parameter through which this query reads an outer column."""
         if column.id not in self.outer:
             self.outer[column.id] = column, st.new_outer()
@@ -318,11 +318,11 @@ class Scope:
         for name, col in zip(names, cols, strict=True):
             self.columns.append(ScopeColumn(name, alias, col))
 
-    def read_from(self, demand: Demand) -> None:
+    def read_from(self, required: RelationPrivileges) -> None:
         """Link the columns that were added last to their relation, so that reading them requires SELECT."""
-        shown = [column for column in getattr(demand.relation, "columns", ()) if not column.hidden]
+        shown = [column for column in getattr(required.relation, "columns", ()) if not column.hidden]
         for named, column in zip(reversed(self.columns), reversed(shown), strict=False):
-            named.source = demand, column.position
+            named.source = required, column.position
 
     def merge(self, other: Scope) -> Scope:
         """Add the columns of another FROM item. Return that item's scope as it was added."""

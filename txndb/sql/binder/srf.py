@@ -91,21 +91,21 @@ def _advanced(st: BindContext, plan: Logical, calls: list[SetCall]) -> tuple[Log
     for call, some in zip(calls, columns, strict=True):
         names = tuple(name for _, name in call.results)
         values.append(some[0] if len(some) == 1 else MakeArray(call.type, tuple(some), names))
-    return beside(st, plan, scan), values
+    return join_function_scan(st, plan, scan), values
 
 
-def beside(st: BindContext, plan: Logical, scan: FunctionScan) -> Logical:
+def join_function_scan(st: BindContext, plan: Logical, scan: FunctionScan) -> Logical:
     """Join each row of `plan` with the rows of a function scan, whose arguments may read its columns."""
     outer: dict[int, tuple[Col, int]] = {}
 
-    def handed_down(node: Expr) -> Expr | None:
+    def outer_param(node: Expr) -> Expr | None:
         if not isinstance(node, Col):
             return None
         if node.id not in outer:
             outer[node.id] = node, st.new_outer()
         return Param(node.type, outer[node.id][1])
 
-    scan = msgspec.structs.replace(scan, args=tuple(transform(arg, handed_down) for arg in scan.args))
+    scan = msgspec.structs.replace(scan, args=tuple(transform(arg, outer_param) for arg in scan.args))
     width = (*plan.columns, *scan.columns)
     if outer:
         return Apply(width, plan, scan, "lateral", tuple(outer.values()))

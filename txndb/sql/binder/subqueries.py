@@ -13,7 +13,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Expr, Failure, Param, columns_of, transform
+from txndb.sql.plan.expr import Call, Col, Expr, Param, SubqueryFailure, columns_of, transform
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
 
 CHAIN_MAX: Final = 128
@@ -23,7 +23,7 @@ Subquery = tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
 """The column for its value, its plan, its kind, and the outer columns that it reads with their parameters."""
 
 
-class Binder(Protocol):
+class ExprBinderForSubqueries(Protocol):
     """The part of the expression binder that subqueries need."""
 
     st: BindContext
@@ -37,7 +37,7 @@ class Binder(Protocol):
         """Put an `Apply` over `plan` for each subquery bound so far."""
 
 
-def columns_read(exprs: Binder, expr: Expr) -> list[Col]:
+def columns_read(exprs: ExprBinderForSubqueries, expr: Expr) -> list[Col]:
     """Return the current query's columns that an expression reads, directly or through its subqueries."""
     reads = {made: [column for column, _ in outer] for made, _, _, outer in exprs.applies}
     return [read for column in columns_of(expr).values() for read in reads.get(column, [column])]
@@ -79,7 +79,7 @@ def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
 # --- branches
 
 
-def where_reached(exprs: Binder, expr: Expr, first: int) -> Expr:
+def guard_subqueries(exprs: ExprBinderForSubqueries, expr: Expr, first: int) -> Expr:
     """Rewrite an expression so that the subqueries `applies[first:]` have no effect unless their value is read.
     They keep their plans, which serve many rows at once. An error becomes the subquery's value and is raised where that
     value is read. Volatile subqueries are inlined.
@@ -101,7 +101,7 @@ def reached(column: Col) -> Expr:
 
 
 def _raise_if_failed(value: Any) -> Any:
-    if isinstance(value, Failure):
+    if isinstance(value, SubqueryFailure):
         raise sql_error(value.code, value.message, detail=value.detail, hint=value.hint)
     return value
 
@@ -115,7 +115,7 @@ class InitPlans:
     def __init__(self) -> None:
         self._values: list[tuple[Col, Logical, int]] = []
 
-    def value(self, exprs: Binder, expr: Expr) -> Param:
+    def value(self, exprs: ExprBinderForSubqueries, expr: Expr) -> Param:
         """Return a parameter for an expression that reads no columns except those of the binder's subqueries."""
         st = exprs.st
         plan = Project((st.new_col(expr.type, "value"),), exprs.take_applies(ValuesRows((), ((),))), (expr,))
@@ -133,7 +133,9 @@ class InitPlans:
 # --- aggregates of an enclosing query
 
 
-def outer_aggregate(scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], Binder]) -> Param | None:
+def outer_aggregate(
+    scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], ExprBinderForSubqueries]
+) -> Param | None:
     """Bind an aggregate that belongs to an enclosing query, and return it as a parameter, or else return None. An
     aggregate belongs to the innermost query whose columns it reads."""
     if scope.parent is None or (node.star and node.filter is None):
@@ -150,13 +152,13 @@ def outer_aggregate(scope: Scope, node: ast.FunctionCall, new_binder: Callable[[
     column = probe.st.new_col(value.type, node.name[-1])
     below.host.for_subqueries[column] = value
     below.host.positions[column.id] = node.pos
-    return below.handed_down(probe.st, column)
+    return below.outer_param(probe.st, column)
 
 
-def _innermost_read(probe: Binder, parts: list[ast.Expr]) -> Scope | None:
+def _innermost_read(probe: ExprBinderForSubqueries, parts: list[ast.Expr]) -> Scope | None:
     """Return the scope whose parent owns the innermost column that `parts` read. Return None if they read a column of
     the current query, or no column. The scopes are left unchanged."""
-    scopes = list(probe.scope.outwards())
+    scopes = list(probe.scope.enclosing_scopes())
     saved = [dict(scope.outer) for scope in scopes]
     for scope in scopes:
         scope.outer.clear()

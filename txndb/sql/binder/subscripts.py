@@ -26,7 +26,7 @@ from txndb.sql.types.nested.records import class_of
 JSONB = type_by_oid(3802)
 
 
-class ExprBinder(Protocol):
+class ExprBinderForSubscripts(Protocol):
     """The part of the expression binder that subscripts need."""
 
     st: BindContext
@@ -50,7 +50,7 @@ def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
     return node, found[::-1]
 
 
-def _index(binder: ExprBinder, node: ast.Expr) -> Expr:
+def _index(binder: ExprBinderForSubscripts, node: ast.Expr) -> Expr:
     bound = binder.bind(node)
     try:
         return coerce(binder.st, bound, INT4, "a", position=node.pos)
@@ -60,7 +60,7 @@ def _index(binder: ExprBinder, node: ast.Expr) -> Expr:
         raise sql_error("42804", "array subscript must have type integer", position=node.pos) from None
 
 
-def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
+def _sliced(binder: ExprBinderForSubscripts, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
     """Return which bounds of a slice are given, and their bound expressions."""
     pattern, given = [], []
     for place in places:
@@ -73,7 +73,7 @@ def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, li
     return tuple(pattern), given
 
 
-def _keys(binder: ExprBinder, places: list[Place]) -> list[Expr]:
+def _keys(binder: ExprBinderForSubscripts, places: list[Place]) -> list[Expr]:
     """Bind the subscripts of a JSONB value as a path of text keys."""
     keys = []
     for place in places:
@@ -97,7 +97,7 @@ def _call(
     return Call(type_, name, tuple(args), fn, None, strict)
 
 
-def bind_access(binder: ExprBinder, node: Place, base: Expr | None = None) -> Expr:
+def bind_access(binder: ExprBinderForSubscripts, node: Place, base: Expr | None = None) -> Expr:
     """Bind a read of an array element, a slice or a part of a JSONB value."""
     inner, places = _places(node)
     base = base or binder.bind(inner)
@@ -131,7 +131,11 @@ def _no_subscripts(type_: SqlType, position: int) -> Exception:
 
 
 def bind_assignment(
-    binder: ExprBinder, target: ast.Expr, column: SqlType, old: Expr, value: Callable[[SqlType], Expr]
+    binder: ExprBinderForSubscripts,
+    target: ast.Expr,
+    column: SqlType,
+    old: Expr,
+    value: Callable[[SqlType], Expr],
 ) -> Expr:
     """Return a column's new value after a subscripted assignment. `value(type)` coerces the assigned value."""
     _, places = _places(target)
@@ -158,7 +162,9 @@ def root_of(target: ast.Expr) -> ast.Expr:
     return target
 
 
-def with_part(binder: ExprBinder, target: ast.Expr, old: Expr, value: Callable[[SqlType], Expr]) -> Expr:
+def with_part(
+    binder: ExprBinderForSubscripts, target: ast.Expr, old: Expr, value: Callable[[SqlType], Expr]
+) -> Expr:
     """Return the value of `old` after an assignment to `target`, an element or field of it at any depth."""
     steps: list[Place | ast.FieldSelect] = []
     while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):

@@ -14,7 +14,7 @@ from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.fields import spread_rows
 from txndb.sql.binder.functions import CATALOG_ROWS
-from txndb.sql.binder.srf import beside
+from txndb.sql.binder.srf import join_function_scan
 from txndb.sql.binder.user_aggregates import called_id
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.functions.json_records import ROW_FUNCTIONS
@@ -42,7 +42,7 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
         if item.definitions
         else None
     )
-    parts = [part for call in (first, *item.beside) for part in _bind(exprs, item, call, defined)]
+    parts = [part for call in (first, *item.more_calls) for part in _bind(exprs, item, call, defined)]
     results = [result for part in parts for result in part.results]
     if len(results) == 1 and results[0][1] == _name(first):  # other functions name their own result
         results = [(results[0][0], alias)]
@@ -57,7 +57,9 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
     )
     plan: Logical = scan
     if exprs.applies:  # subqueries in the arguments run first
-        plan = Project(columns, beside(st, exprs.take_applies(ValuesRows((), ((),))), scan), columns)
+        plan = Project(
+            columns, join_function_scan(st, exprs.take_applies(ValuesRows((), ((),))), scan), columns
+        )
     if defined is not None and _name(first) not in ROW_FUNCTIONS:
         if len(results) > 1 or results[0][0].oid != RECORD.oid:
             raise _needs_no_definitions(item)

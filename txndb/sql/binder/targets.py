@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.from_clause import make_scan, named_scan
-from txndb.sql.binder.inheritance import expand_inheritance, is_family, table_oid
+from txndb.sql.binder.inheritance import expand_inheritance, has_descendants, table_oid
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.overloads import callable_functions
-from txndb.sql.binder.privileges import Demand
+from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.resolver import name_stored_columns
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
@@ -36,7 +36,7 @@ from txndb.sql.types.core import INT4
 from txndb.txn.api import Lock
 
 
-class Seen(NamedTuple):
+class ViewRow(NamedTuple):
     """A stored row as it looks through the views."""
 
     columns: list[tuple[str, Expr]]
@@ -47,7 +47,7 @@ class Seen(NamedTuple):
 _VERBS: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
 
 
-class ChangeTarget:
+class DmlTarget:
     """The target of one DML statement, resolved through any updatable views."""
 
     def __init__(self, queries: QueryBinder, name: ast.Name, event: str) -> None:
@@ -56,12 +56,12 @@ class ChangeTarget:
         self.name, self._named = name.name, name
         self.views: list[ViewDesc] = []
         """The views between the statement and the table, outermost first."""
-        self._demands: list[Demand] = []
+        self._required_privileges: list[RelationPrivileges] = []
         """The required privileges on each of the views, and last on the relation below them."""
         found = self._find(name)
         while isinstance(found, ViewDesc) and not has_instead(found, event):
             self.views.append(found)
-            with inside_definition(st, st.demands.inside(found)):
+            with inside_definition(st, st.required_privileges.inside(found)):
                 name = self._only_relation(found).name
                 found = self._find(name)
         self.instead = found if isinstance(found, ViewDesc) else None
@@ -75,40 +75,42 @@ class ChangeTarget:
             raise self._refused(self.views[-1])
         st.calls |= bool(self.table.triggers)
         self.stored, self._only = self.table, name.only or event == "INSERT"
-        if is_family(self.table, only=self._only):
+        if has_descendants(self.table, only=self._only):
             self.table = expand_inheritance(self.table)
         self.defaults: dict[int, Definition] = {}
         """The defaults that the views define for the table's columns, by position."""
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
         """The table column for each target column name, or None for a column that a view computes."""
         self._stored_at = [[(c.position, c.position) for c in self.table.columns if not c.hidden]]
-        """For each demand, the pairs of a column position in its relation and the position in the table."""
+        """For each requirement, the pairs of a column position in its relation and the position in the table."""
         for depth in reversed(range(len(self.views))):
             self._map_columns(depth)
 
     def _find(self, name: ast.Name) -> Relation | VirtualTable:
         found = self._st.find_relation(name)
         if not isinstance(found, VirtualTable):
-            self._demands.append(self._st.demands.on(found))
+            self._required_privileges.append(self._st.required_privileges.on(found))
         return found
 
-    def needs(self, right: str, positions: Iterable[int]) -> None:
+    def needs(self, privilege: str, positions: Iterable[int]) -> None:
         """Require a privilege on these columns of the table, and on the matching columns of each view."""
         wanted = set(positions)
-        for demand, places in zip(self._demands, self._stored_at, strict=True):
-            demand.add(right, [own for own, stored in places if stored in wanted])
+        for required, places in zip(self._required_privileges, self._stored_at, strict=True):
+            required.add(privilege, [own for own, stored in places if stored in wanted])
 
-    def demand(self, rights: Iterable[str]) -> Demand:
-        """Require these privileges once the whole statement is bound, and return the demand on the table."""
-        for right in rights:
-            self.needs(right, ())
-        for view, above, below in zip(self.views, self._demands, self._demands[1:], strict=False):
+    def require(self, privileges: Iterable[str]) -> RelationPrivileges:
+        """Require these privileges once the whole statement is bound, and return those required on the table."""
+        for privilege in privileges:
+            self.needs(privilege, ())
+        for view, above, below in zip(
+            self.views, self._required_privileges, self._required_privileges[1:], strict=False
+        ):
             if (
                 SELECT not in above.columns
                 and cast(ast.Select, query_of_view(self._st, view).body).where is None
             ):
                 below.columns.pop(SELECT, None)  # the statement reads no column of the view
-        return self._demands[-1]
+        return self._required_privileges[-1]
 
     def _refused(self, view: ViewDesc) -> SqlError:
         hint = f"Provide an INSTEAD OF {self._event} trigger."
@@ -150,7 +152,7 @@ class ChangeTarget:
             )
         return found
 
-    def seen(self, cols: Sequence[Col], depth: int = 0) -> Seen:
+    def seen(self, cols: Sequence[Col], depth: int = 0) -> ViewRow:
         """Return a row of the table as it looks through the views from `depth` down."""
         pairs = zip(self.table.columns, cols, strict=True)
         columns: list[tuple[str, Expr]] = [(column.name, col) for column, col in pairs if not column.hidden]
@@ -160,26 +162,26 @@ class ChangeTarget:
             select = cast(ast.Select, query_of_view(self._st, view).body)
             source = cast(ast.TableRef, select.from_[0])
             exprs = self._queries.exprs(_scope(source.alias or ast.Alias(source.name.name), columns), "")
-            exprs.scope.read_from(self._demands[at + 1])
+            exprs.scope.read_from(self._required_privileges[at + 1])
             if at == len(self.views) - 1 and self.instead is None:
                 exprs.scope.columns.append(table_oid(self.table, cols, exprs.scope.tables[0]))
-            with inside_definition(self._st, self._st.demands.inside(view)):
+            with inside_definition(self._st, self._st.required_privileges.inside(view)):
                 values = [inlined(self._st, exprs.applies, exprs.bind_known(t.expr)) for t in select.targets]
                 if select.where is not None:
                     conditions.append(
                         (at, inlined(self._st, exprs.applies, exprs.bind_condition(select.where, "WHERE")))
                     )
             columns = [(column.name, value) for column, value in zip(view.columns, values, strict=True)]
-        return Seen(columns, conditions)
+        return ViewRow(columns, conditions)
 
     def scope(self, cols: Sequence[Col], alias: str, *, proposed: bool = False) -> Scope:
         """Return the scope in which the statement sees a row of the target. ON CONFLICT has a `proposed` row."""
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
-        scope.read_from(self._demands[0])
+        scope.read_from(self._required_privileges[0])
         if not self.views and self.instead is None and not proposed:
             scope.columns.append(table_oid(self.table, cols, alias))
         if resolver := self._st.resolving(self._named):
-            named = cast(TableDesc, self._demands[0].relation)
+            named = cast(TableDesc, self._required_privileges[0].relation)
             range_ = alias if proposed or not alias else resolver.range_number(self._named.pos)
             name_stored_columns(scope.columns, named, range_, named.id)
         return scope

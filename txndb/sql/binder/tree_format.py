@@ -51,7 +51,7 @@ _KINDS: Final[dict[str, tuple[type[ast.Node], str]]] = {
     "from table": (ast.TableRef, "name alias"),
     "from sample": (ast.SampledTable, "table method args seed"),
     "from query": (ast.SubqueryRef, "query alias lateral"),
-    "from function": (ast.FunctionRef, "call alias lateral ordinality beside definitions"),
+    "from function": (ast.FunctionRef, "call alias lateral ordinality more_calls definitions"),
     "column type": (ast.ColumnType, "name type"),
     "join": (ast.Join, "kind left right on"),
     "locking": (ast.Locking, "strength of wait"),

@@ -15,7 +15,7 @@ from txndb.sql.catalog.definitions import Node
 from txndb.sql.catalog.descriptors import ArgumentDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.parse import ast
-from txndb.sql.parse.walk import nodes_in, rebuilt
+from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.plan.expr import Expr, Param
 from txndb.sql.types.core import RECORD
 
@@ -119,7 +119,7 @@ class Variables(msgspec.Struct, frozen=True):
                     return ast.FunctionRef(call, node.alias or ast.Alias(name.name), pos=node.pos)
             return node
 
-        return rebuilt(tree, change) if tree.pos else tree  # a stored body has been resolved
+        return transform_tree(tree, change) if tree.pos else tree  # a stored body has been resolved
 
 
 def _table_names(node: ast.Node) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.logical import Barrier, Logical
 
 
-class QueryBinder(Protocol):
+class QueryBinderForViews(Protocol):
     """The part of the query binder that views need."""
 
     st: BindContext
@@ -27,10 +27,10 @@ def query_of_view(st: BindContext, view: ViewDesc) -> ast.Query:
     return query
 
 
-def bind_view(binder: QueryBinder, view: ViewDesc) -> Logical:
+def bind_view(binder: QueryBinderForViews, view: ViewDesc) -> Logical:
     """Return the plan of a view's rows."""
     st = binder.st
-    with inside_definition(st, st.demands.inside(view)):
+    with inside_definition(st, st.required_privileges.inside(view)):
         plan = binder.bind_query(query_of_view(st, view), Scope())[0]
     return Barrier(plan.columns, plan) if view.is_set("security_barrier") else plan
 
@@ -38,9 +38,9 @@ def bind_view(binder: QueryBinder, view: ViewDesc) -> Logical:
 @contextmanager
 def inside_definition(st: BindContext, checker: AclChecker) -> Iterator[None]:
     """Bind a stored definition with a role's privileges, isolated from the statement's CTEs and variables."""
-    saved = st.ctes, st.variables, st.resolver, st.demands.authority
-    st.ctes, st.variables, st.resolver, st.demands.authority = [], None, None, checker
+    saved = st.ctes, st.variables, st.resolver, st.required_privileges.acl_checker
+    st.ctes, st.variables, st.resolver, st.required_privileges.acl_checker = [], None, None, checker
     try:
         yield
     finally:
-        st.ctes, st.variables, st.resolver, st.demands.authority = saved
+        st.ctes, st.variables, st.resolver, st.required_privileges.acl_checker = saved

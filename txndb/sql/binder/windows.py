@@ -27,7 +27,7 @@ from txndb.sql.types import type_by_oid
 from txndb.sql.types.core import FLOAT8, INT4, INT8, NUMERIC, TIMESTAMP, UNKNOWN, SqlType
 
 
-class ExprBinder(Protocol):
+class ExprBinderForWindows(Protocol):
     """The part of the expression binder that window functions need."""
 
     st: BindContext
@@ -115,7 +115,7 @@ def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
     )
 
 
-def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> Expr:
+def bind_call(binder: ExprBinderForWindows, node: ast.FunctionCall, windows: Windows) -> Expr:
     """Bind a call with an OVER clause."""
     assert node.over is not None
     name = node.name[-1]
@@ -170,7 +170,9 @@ def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> t
     raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
 
 
-def _frame(binder: ExprBinder, spec: ast.WindowSpec, order: tuple[tuple[Expr, bool, bool], ...]) -> Frame:
+def _frame(
+    binder: ExprBinderForWindows, spec: ast.WindowSpec, order: tuple[tuple[Expr, bool, bool], ...]
+) -> Frame:
     frame, position = spec.frame, spec.pos
     if frame is None:
         return Frame()
@@ -212,7 +214,7 @@ def _misplaced(start: ast.FrameBound, end: ast.FrameBound) -> str:
 
 
 def _offset(
-    binder: ExprBinder,
+    binder: ExprBinderForWindows,
     mode: str,
     bound: ast.FrameBound,
     order: tuple[tuple[Expr, bool, bool], ...],

@@ -108,13 +108,13 @@ class ClusterActivity(msgspec.Struct):
                 ]
         victims = []
         for _, one in sorted(owners.items(), reverse=True):
-            if one.no_wound and one.asking and _leads_back(one.process_id, waits):
+            if one.no_wound and one.asking and _is_in_cycle(one.process_id, waits):
                 victims.append(one.process_id)
                 waits[one.process_id] = []
         return victims
 
 
-def _leads_back(first: int, waits: dict[int, list[int]]) -> bool:
+def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
     todo, seen = list(waits[first]), set()
     while todo:
         if (one := todo.pop()) not in seen:

@@ -36,7 +36,7 @@ def children_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     return [table_of(catalog, one) for one in table.child_ids]
 
 
-def family_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
+def hierarchy_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     """Return the table and its descendants, each once, in breadth-first order."""
     found, seen = [table], {table.id}
     for parent in found:
@@ -45,11 +45,11 @@ def family_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     return found
 
 
-def members_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
+def storage_tables_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     """Return the tables in the hierarchy that store rows, in scan order."""
     if not table.strategy:
-        return family_of(catalog, table)
-    return [member for child in children_of(catalog, table) for member in members_of(catalog, child)]
+        return hierarchy_of(catalog, table)
+    return [member for child in children_of(catalog, table) for member in storage_tables_of(catalog, child)]
 
 
 def ancestors_of(catalog: Catalog, table: TableDesc) -> Iterator[TableDesc]:

@@ -116,13 +116,13 @@ def _after(point: Point) -> Point:
     return (*point, (2,))
 
 
-def division_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
+def bounds_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
     """Return a table's bounds, cached per catalog version. The partitions stay out of the read set, because no bound
     changes unless the table does."""
     catalog.note_inputs(table.child_ids)
-    found = catalog.derived.get(("division", table.id))
+    found = catalog.derived.get(("partition bounds", table.id))
     if not isinstance(found, PartitionBounds):
-        found = catalog.derived["division", table.id] = PartitionBounds(
+        found = catalog.derived["partition bounds", table.id] = PartitionBounds(
             table, children_of(catalog.tracking(None), table)
         )
     return found

@@ -137,11 +137,11 @@ class SessionInfo(msgspec.Struct):
     session_role_id: int = ROOT_ROLE_ID
     row_security: bool = True
     """If False, a statement that policies would restrict is refused."""
-    rights_key: str = ""
+    privileges_key: str = ""
     """The three fields above, encoded for plan cache keys."""
     identity: RoleSwitcher = _SET_BY_SESSION
 
-    def authority(self, catalog: Catalog) -> AclChecker:
+    def acl_checker(self, catalog: Catalog) -> AclChecker:
         """Return the privilege checker for the current user."""
         return AclChecker(catalog, self.database_id, self.role_id)
 
@@ -149,7 +149,7 @@ class SessionInfo(msgspec.Struct):
         """Return the schemas on which the current user has USAGE."""
         if self.role_id == ROOT_ROLE_ID:
             return schemas
-        may = self.authority(catalog)
+        may = self.acl_checker(catalog)
         return tuple(
             name
             for name in schemas
@@ -243,7 +243,7 @@ class CatalogContext(msgspec.Struct, eq=False):
         kept: Any = self.catalog.derived.get(key)
         if kept is None:
             noted: set[LookupKey] = set()
-            allowed = self.info.authority(self.catalog.tracking(noted)).has(found, any_of)
+            allowed = self.info.acl_checker(self.catalog.tracking(noted)).has(found, any_of)
             kept = self.catalog.derived[key] = allowed, noted
         self.catalog.note(kept[1])
         if not kept[0]:

@@ -11,14 +11,14 @@ from typing import Any, Final
 
 from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
-from txndb.sql.backup.archive import Archive, BadFileError, Manifest, Target
+from txndb.sql.backup.archive import Archive, BackupTarget, BadFileError, Manifest
 from txndb.sql.backup.backup import BackupJob, is_copied
-from txndb.sql.backup.protected_timestamps import Holds, ProtectedTimestamp
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.backup.restore import RestoreJob
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.catalog.descriptors import DatabaseDesc, SequenceDesc, TableDesc
-from txndb.sql.catalog.inheritance import family_of
+from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.commands.concurrent_index import ddl_context
@@ -134,22 +134,22 @@ def _find_table(catalog: Catalog, database: str, path: Sequence[str], name: ast.
 # --- BACKUP
 
 
-def _target(session: Session, node: BackupStatement, catalog: Catalog, base: Manifest | None) -> Target:
+def _target(session: Session, node: BackupStatement, catalog: Catalog, base: Manifest | None) -> BackupTarget:
     """Resolve the target. An incremental backup covers the objects of its base, even if dropped, and those named
     now."""
-    info, before = session.context.info, base.target if base else Target()
+    info, before = session.context.info, base.target if base else BackupTarget()
     databases, tables = set(before.databases), set(before.tables)
     for name in node.names:
         if node.kind == "DATABASE" and (database := catalog.database(str(name))):
             databases.add(database.id)
         elif node.kind == "TABLE" and (table := _find_table(catalog, info.database, info.search_path, name)):
             databases.add(table.database_id)
-            tables.update(one.id for one in family_of(catalog, table))
+            tables.update(one.id for one in hierarchy_of(catalog, table))
         elif base is None:
             code = "3D000" if node.kind == "DATABASE" else "42P01"
             raise sql_error(code, f'{node.kind.lower()} "{name}" does not exist', position=name.pos)
     text = f"{node.kind} {', '.join(sorted(map(str, node.names)))}".strip()
-    return Target(text, tuple(sorted(databases)), tuple(sorted(tables)))
+    return BackupTarget(text, tuple(sorted(databases)), tuple(sorted(tables)))
 
 
 async def _latest(archive: Archive, node: BackupStatement, cluster: str) -> Manifest | None:
@@ -195,7 +195,7 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
     if last is not None and last.target.text != backup.target.text:
         message = f"{archive.location.address} has backups of {last.target.text}, not of {backup.target.text}"
         raise sql_error("55000", message, hint="Give each target a location of its own.")
-    holds = Holds(kv, archive.location.address)
+    holds = ProtectedTimestamps(kv, archive.location.address)
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
     await _write_unless_disk_full(
         session,
@@ -209,7 +209,7 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
             message = "versions since the latest backup were collected: an increment would miss deletions"
             raise sql_error("72000", message, hint=_TAKE_FULL) from None
         raise
-    session.guard.hold_off()
+    session.guard.defer_interrupts()
     expired = make_timestamp(max(0, physical_us(at) - kv.limits.backup_hold_us))
     await _release(holds, 0, at if "no_hold" in dict(node.options) else at - 1, expired)
     return backup
@@ -227,7 +227,7 @@ async def _write_unless_disk_full(session: Session, write: Awaitable[None]) -> N
         )
 
 
-async def _release(holds: Holds, first: int, last: int, expired: int = 0) -> None:
+async def _release(holds: ProtectedTimestamps, first: int, last: int, expired: int = 0) -> None:
     with suppress(TxndbError):  # they also expire on their own
         await holds.release(first, last, expired=expired)
 
@@ -275,7 +275,9 @@ async def _restore(session: Session, node: BackupStatement, archive: Archive, pa
     return chain
 
 
-def _select_databases(selection: Selection, node: BackupStatement, source: Catalog, target: Target) -> None:
+def _select_databases(
+    selection: Selection, node: BackupStatement, source: Catalog, target: BackupTarget
+) -> None:
     new_name = dict(node.options).get("new_db_name")
     if new_name and (len(node.names) > 1 or len(new_name.encode()) > NAME_BYTES_MAX):
         raise sql_error(
@@ -290,7 +292,9 @@ def _select_databases(selection: Selection, node: BackupStatement, source: Catal
         selection.add_database(database, new_name or name)
 
 
-def _tables(session: Session, node: BackupStatement, source: Catalog, target: Target) -> list[TableDesc]:
+def _tables(
+    session: Session, node: BackupStatement, source: Catalog, target: BackupTarget
+) -> list[TableDesc]:
     if not node.names:
         return _with_children(
             source, target, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
@@ -306,8 +310,8 @@ def _tables(session: Session, node: BackupStatement, source: Catalog, target: Ta
     return _with_children(source, target, found)
 
 
-def _with_children(source: Catalog, target: Target, tables: list[TableDesc]) -> list[TableDesc]:
-    found = {one.id: one for table in tables for one in family_of(source, table)}
+def _with_children(source: Catalog, target: BackupTarget, tables: list[TableDesc]) -> list[TableDesc]:
+    found = {one.id: one for table in tables for one in hierarchy_of(source, table)}
     for table in found.values():
         if not is_copied(target, table):
             raise sql_error("42P01", f'table "{table.name}" is not in the backup')

@@ -10,7 +10,7 @@ from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
-from txndb.sql.session.planning.planner import promised_columns
+from txndb.sql.session.planning.planner import check_described_columns
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.transactions import ATTEMPTS_MAX
@@ -23,8 +23,8 @@ async def run_routine(
     if block is not None:
         await session.runner.settle(block)
         return await _run(session, node, source, params, block, may_commit=False)
-    transactions, nesting = session.transactions, cast(Routines, session.env.routines).nesting
-    commits, notice_count, age = nesting.commits, len(session.notices), None
+    transactions, call_stack = session.transactions, cast(Routines, session.env.routines).call_stack
+    commits, notice_count, age = call_stack.commits, len(session.notices), None
     for attempt in range(1, ATTEMPTS_MAX + 1):
         own = transactions.open_implicit(age)
         own.must_be_newest, age = attempt > 1, own.txn.age if own.txn is not None else None
@@ -33,14 +33,14 @@ async def run_routine(
             await transactions.commit_implicit()
         except TxndbError as error:
             found = await transactions.failed(error)
-            if isinstance(found, RetryError) and nesting.commits != commits:
+            if isinstance(found, RetryError) and call_stack.commits != commits:
                 # 40001 would claim that nothing happened, and clients would run the whole call again.
                 message = "a procedure lost a transaction after it had committed others"
                 raise sql_error("40000", message, detail=found.message) from None
             if not isinstance(found, RetryError) or attempt == ATTEMPTS_MAX:
                 raise found from None
             del session.notices[notice_count:]
-            await session.context.locks.take_back()
+            await session.context.locks.release_statement_locks()
         else:
             return result
         finally:
@@ -64,12 +64,12 @@ async def _run(
             routines.do(node, may_commit=may_commit)
             return Result("DO")
         _, found = await session.planner.planned(source, block)
-        columns = promised_columns(found, source)
+        columns = check_described_columns(found, source)
         row = routines.call_procedure(found, params, may_commit=may_commit)
         return Result("CALL", columns, [tuple(row or [None] * len(columns))] if columns else [])
 
     result = await routines.entered(
         session.context.exec_context(block, await block.current_catalog(), ()), work
     )
-    routines.nesting.block.check_lease()
+    routines.call_stack.block.check_lease()
     return result

@@ -92,7 +92,7 @@ class ConcurrentIndexBuild:
             block = self._transactions.new_block(age=(young, self._session.process_id.to_bytes(8, "big")))
             block.limit_waits(STEP_WAIT_US)
             try:
-                done = await self._transactions.once(block, self._step)
+                done = await self._transactions.run_once(block, self._step)
             except (RetryError, LockTimeoutError):
                 self._rows = max(1, self._rows // 4)
                 return False

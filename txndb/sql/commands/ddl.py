@@ -102,7 +102,7 @@ async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block 
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
         check_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
-        may = session.context.info.authority(catalog)
+        may = session.context.info.acl_checker(catalog)
         for target in node.targets:
             table = find_table(catalog, session.context.info, target.table)
             if not (may.owns(table) or may.acts_for(DATABASE_OWNER_ID)):

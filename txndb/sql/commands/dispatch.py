@@ -127,7 +127,7 @@ async def _as_superuser(
         context.info.role_id != ROOT_ROLE_ID
     ):  # root needs no catalog lookup, because the cluster may be in need of repair
         async with context.looking(block) as catalog:
-            context.info.authority(catalog).must_be_superuser("run this statement")
+            context.info.acl_checker(catalog).must_be_superuser("run this statement")
     result = await handler(session, node, source, params, block)
     if not result.tag.startswith("SHOW"):
         session.services.statements.log(audit_line(context, source.text))

@@ -55,7 +55,7 @@ async def explain_statement(
         raise sql_error("22023", "EXPLAIN option TRACE requires ANALYZE")
     if traced:  # a trace shows the activity of other sessions
         async with session.context.looking(block) as catalog:
-            session.context.info.authority(catalog).must_be_superuser("trace a statement")
+            session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
     if analyzed:
         run = Source(f"EXPLAINED {source.text}", node=inner)
         run.param_types = source.param_types
@@ -91,7 +91,7 @@ async def _timed(
     if collecting is None:
         return result, StatementTrace(text, [whole])
     if not session.transactions.in_block:
-        session.guard.hold_off()  # it may have committed, and must not seem to have been cancelled (M7)
+        session.guard.defer_interrupts()  # it may have committed, and must not seem to have been cancelled (M7)
     services.statements.traces.append(
         StatementTrace.of(for_log(text[:TEXT_CHARS]), whole, await asyncio.shield(collecting))
     )

@@ -23,7 +23,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.inheritance import family_of
+from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
@@ -65,7 +65,7 @@ def _tables_of(st: BindContext, name: ast.Name, node: ast.LockTables) -> Iterato
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
         raise sql_error("42809", f'cannot lock relation "{found.name}"')
     if isinstance(found, TableDesc | ViewDesc):
-        yield from _permitted_tables(st, st.demands.user, found, node.mode, only=name.only)
+        yield from _permitted_tables(st, st.required_privileges.user, found, node.mode, only=name.only)
     elif node.mode != "ACCESS SHARE":
         raise FeatureNotSupportedError("system catalogs cannot be locked in this mode", position=name.pos)
 
@@ -76,11 +76,11 @@ def _permitted_tables(
     writing = UPDATE + DELETE + TRUNCATE
     checker.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))
     if isinstance(found, TableDesc):
-        yield from [found] if only else family_of(st.catalog, found)
+        yield from [found] if only else hierarchy_of(st.catalog, found)
         return
     for used in map(st.catalog.by_id, dict.fromkeys(one.object_id for one in found.query.references)):
         if isinstance(used, TableDesc | ViewDesc):
-            yield from _permitted_tables(st, st.demands.inside(found), used, mode)
+            yield from _permitted_tables(st, st.required_privileges.inside(found), used, mode)
 
 
 async def _lock(txn: Txn, table: TableDesc, mode: str) -> None:

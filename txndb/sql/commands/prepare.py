@@ -121,7 +121,7 @@ async def declare(
         if block is None:
             used.release()
         raise
-    made.kept = block is None
+    made.persisted = block is None
     made.binary, made.text, made.made_us = node.binary, source.text, session.env.now_us()
     session.queries.cursors[node.name] = made
     return Result("DECLARE CURSOR")
@@ -160,7 +160,7 @@ async def close(session: Session, node: ast.CloseCursor, _s: Source, _p: Any, _b
 
 async def listen(session: Session, node: ast.Listen, _s: Source, _p: Any, block: Block | None) -> Result:
     """LISTEN and UNLISTEN."""
-    session.inbox.wish(("listen" if node.on else "unlisten", node.channel, ""), block)
+    session.inbox.queue_action(("listen" if node.on else "unlisten", node.channel, ""), block)
     return Result("LISTEN" if node.on else "UNLISTEN")
 
 
@@ -177,7 +177,7 @@ async def discard(session: Session, node: ast.Discard, _s: Source, _p: Any, bloc
         session.prepared.clear()
         session.queries.end()
         await session.queries.close_cursors()
-        session.inbox.wish(("unlisten", "", ""), block)
+        session.inbox.queue_action(("unlisten", "", ""), block)
         await session.context.locks.free_all()
         session.context.settings.set_for(AUTHORIZATION, None, local=False)
         session.context.settings.reset_all()

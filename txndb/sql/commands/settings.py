@@ -92,7 +92,7 @@ async def alter_settings(
         c = await ddl_context(session, used, tag)
         c.needs("settings of databases and roles", node.pos)
         owner, role_id = _owner(c, node)
-        fixed = set() if c.authority.superuser else set(GUARDED) - {ROLE}
+        fixed = set() if c.acl_checker.superuser else set(GUARDED) - {ROLE}
         if name and name.lower() in {*fixed, AUTHORIZATION}:
             raise sql_error("42501", f'permission denied to set parameter "{name}"')
         kept = [
@@ -124,5 +124,5 @@ def _owner(c: DdlContext, node: ast.AlterSettings) -> tuple[DatabaseDesc | RoleD
     if database is None:
         raise sql_error("3D000", f'database "{node.database}" does not exist')
     if node.role is None:
-        c.authority.must_own(database)
+        c.acl_checker.must_own(database)
     return database, 0 if node.role is None else role.id

@@ -61,7 +61,7 @@ async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block:
             await transactions.commit(block)
         except RetryError:
             if block.txn is not None:
-                transactions.kept_age = block.txn.age
+                transactions.retry_age = block.txn.age
             raise
     if node.chain:
         _chain(transactions, block)

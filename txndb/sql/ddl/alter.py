@@ -61,7 +61,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
 
 
 async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> None:
-    c.authority.must_own(table)  # a child table may have another owner
+    c.acl_checker.must_own(table)  # a child table may have another owner
     handler = _ACTIONS.get(type(action))
     if handler is None:
         raise FeatureNotSupportedError(

@@ -62,7 +62,7 @@ async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
     if found is None or not found.composite:
         c.statement().find_relation(replace(node.name, pos=0))
         raise sql_error("42809", f'"{node.name.name}" is not a composite type')
-    c.authority.must_own(found)
+    c.acl_checker.must_own(found)
     for action in node.actions:
         named = action.name if isinstance(action, ast.DropColumn) else getattr(action, "column", None)
         column = next((one for one in found.columns if one.name == named), None)

@@ -54,9 +54,9 @@ class DdlContext:
         """The (table id, index id) of each index to backfill after the commit."""
 
     @property
-    def authority(self) -> AclChecker:
+    def acl_checker(self) -> AclChecker:
         """The current user's privileges, according to the catalog with the changes so far."""
-        return self.info.authority(self.catalog)
+        return self.info.acl_checker(self.catalog)
 
     @property
     def database(self) -> DatabaseDesc:
@@ -79,7 +79,7 @@ class DdlContext:
         """Run functions as the table's owner, while names still resolve as they do for the current user."""
         shared, self.info = self.info, msgspec.structs.replace(self.info)
         try:
-            with routines_of(self.env).nesting.maintaining(self.catalog, table.owner_id):
+            with routines_of(self.env).call_stack.maintaining(self.catalog, table.owner_id):
                 yield
         finally:
             self.info = shared
@@ -88,7 +88,7 @@ class DdlContext:
         """Return a context that binds a stored definition as root, without row-level security policies."""
         info = msgspec.structs.replace(self.info, role_id=ROOT_ROLE_ID)
         made = BindContext(catalog or self.catalog, info, self.virtual, [], self.env)
-        made.demands.with_policies = False
+        made.required_privileges.with_policies = False
         return made
 
     def needs(self, what: str, position: int = 0, version: int = Since.SCHEMA_OBJECTS) -> None:

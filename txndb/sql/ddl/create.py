@@ -393,7 +393,7 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     found = c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
     virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
     if found is not None:
-        c.authority.must_have(found, SELECT)
+        c.acl_checker.must_have(found, SELECT)
     if isinstance(found, ViewDesc):
         columns = found.columns
     elif found is None and virtual is not None:
@@ -604,7 +604,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
             return "CREATE DATABASE"
         raise sql_error("42P04", f'database "{node.name}" already exists')
     role = find_role(c, next((one.value or "" for one in node.options if one.name == "owner"), ""))
-    c.authority.must_be_member(role)
+    c.acl_checker.must_be_member(role)
     template = c.catalog.database(
         next((one.value or "" for one in node.options if one.name == "template"), "")
     )

@@ -92,7 +92,7 @@ def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definitio
     """Resolve syntax into a definition. `bind` binds it in `st`."""
     numbered: Any = with_unique_positions(syntax)
     st.resolver = resolver = Resolver(CatalogContext(st.catalog, st.info, virtual=st.virtual), st.context)
-    st.demands.with_policies = False
+    st.required_privileges.with_policies = False
     try:
         bind(numbered)
         check_unreferenced_ctes(QueryBinder(st))

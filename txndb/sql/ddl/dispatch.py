@@ -197,7 +197,7 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     before = context.catalog
     node = schemas.for_its_kind(context, node)
     statement = STATEMENTS[type(node)]
-    if statement.check is not None and not context.authority.superuser:
+    if statement.check is not None and not context.acl_checker.superuser:
         statement.check(context, node)
     table = _maintained(context, node)
     with context.maintaining(table) if isinstance(table, TableDesc) else nullcontext():

@@ -13,7 +13,7 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     TableDesc,
 )
-from txndb.sql.catalog.inheritance import family_of
+from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
@@ -159,10 +159,10 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
         if maybe_table(c.catalog, c.info, name) is None:
             _missing_schema(c, name, if_exists=True)
         table = find_table(c.catalog, c.info, name)
-        c.authority.must_have(table, TRUNCATE)
+        c.acl_checker.must_have(table, TRUNCATE)
         if name.only and table.strategy:
             raise sql_error("42809", "cannot truncate only a partitioned table")
-        tables += [table] if name.only else family_of(c.catalog, table)
+        tables += [table] if name.only else hierarchy_of(c.catalog, table)
     return _with_referring(c, tables, cascade=node.cascade)
 
 
@@ -198,7 +198,7 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
                     detail=f'Table "{child.name}" references "{table.name}".',
                     hint=f'Truncate table "{child.name}" at the same time, or use TRUNCATE ... CASCADE.',
                 )
-            c.authority.must_have(child, TRUNCATE)
+            c.acl_checker.must_have(child, TRUNCATE)
             c.note(f'truncate cascades to table "{child.name}"')
             found[child.id] = child
             queue.append(child)
@@ -210,5 +210,5 @@ async def _restart_identity(c: DdlContext, table: TableDesc) -> None:
         c.catalog.by_id, (column.sequence_id for column in table.columns if column.sequence_id)
     ):
         if isinstance(sequence, SequenceDesc):
-            c.authority.must_own(sequence)
+            c.acl_checker.must_own(sequence)
             await renew_sequence(c, sequence)

@@ -48,7 +48,7 @@ async def add_foreign_key(
         raise sql_error("42809", f'cannot add NOT VALID foreign key on partitioned table "{table.name}"')
     columns = [_column(table, name) for name in node.columns]
     referenced = _referenced(parent, node)
-    if not c.authority.has_columns(parent, REFERENCES, [column.position for column in referenced]):
+    if not c.acl_checker.has_columns(parent, REFERENCES, [column.position for column in referenced]):
         raise denied(parent)
     _check_columns(table, parent, node, name, columns, referenced)
     deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))

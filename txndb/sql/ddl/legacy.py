@@ -54,7 +54,7 @@ from txndb.sql.ddl.definitions import (
     unlocated,
 )
 from txndb.sql.parse import ast, parse, parse_one
-from txndb.sql.parse.walk import rebuilt
+from txndb.sql.parse.walk import transform_tree
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.text.strings import quote_literal
 from txndb.txn.api import ReadView
@@ -108,7 +108,9 @@ def _bind_text(
         return define_policy(st, owner, expr)
     if isinstance(part, TriggerDesc):
         return define_when(st, owner, expr)
-    expr = rebuilt(expr, lambda n: replace(n, parts=n.parts[-1:]) if isinstance(n, ast.ColumnRef) else n)
+    expr = transform_tree(
+        expr, lambda n: replace(n, parts=n.parts[-1:]) if isinstance(n, ast.ColumnRef) else n
+    )
     match part:
         case CheckDesc():
             return define_check(st, owner, expr)

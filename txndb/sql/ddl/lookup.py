@@ -36,7 +36,7 @@ def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name) -> Relat
     index = catalog.index(*place)
     found = index[0] if index is not None else catalog.relation(*place)
     if found is not None:
-        info.authority(catalog).must_own(found, f"index {name.name}" if index else "")
+        info.acl_checker(catalog).must_own(found, f"index {name.name}" if index else "")
     return found
 
 

@@ -30,7 +30,7 @@ def store_rights(c: DdlContext, changed: list[Owned]) -> None:
 
 def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
     """Change an object's owner. The new owner must be a role that could have created the object."""
-    may, found = c.authority, as_in(c.catalog, c.info.database_id, found)
+    may, found = c.acl_checker, as_in(c.catalog, c.info.database_id, found)
     may.must_own(found)
     if found.owner_id == heir.id:
         return

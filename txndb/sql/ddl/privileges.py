@@ -22,11 +22,11 @@ def check_comment(c: DdlContext, node: ast.Comment) -> None:
 
 
 def check_create(c: DdlContext, node: ast.Statement) -> None:
-    c.authority.must_have(c.database, CREATE)
+    c.acl_checker.must_have(c.database, CREATE)
 
 
 def check_createdb(c: DdlContext, node: ast.Statement) -> None:
-    if not c.authority.has_attribute("createdb"):
+    if not c.acl_checker.has_attribute("createdb"):
         raise sql_error("42501", "permission denied to create database")
 
 
@@ -45,12 +45,12 @@ def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
 
 def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = False) -> None:
     """Raise 42501 unless the user owns the named object or, with `or_its_schema`, its schema."""
-    if c.authority.superuser:
+    if c.acl_checker.superuser:
         return
     if kind in ("SCHEMA", "DATABASE", "EXTENSION", "TYPE", "DOMAIN"):
         found = _no_relation(c, kind, name)
         if found is not None and not (or_its_schema and owns_schema(c, getattr(found, "schema_id", 0))):
-            c.authority.must_own(found)
+            c.acl_checker.must_own(found)
     elif not (or_its_schema and owns_schema(c, schema_id_of(c.catalog, c.info, name))):
         must_own_named(c.catalog, c.info, name)
 
@@ -58,26 +58,26 @@ def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = 
 def owns_schema(c: DdlContext, schema_id: int) -> bool:
     """Whether the user owns the schema, and so may drop any object in it."""
     schema = c.catalog.by_id(schema_id)
-    return isinstance(schema, SchemaDesc) and c.authority.owns(schema)
+    return isinstance(schema, SchemaDesc) and c.acl_checker.owns(schema)
 
 
 def must_create_in(c: DdlContext, schema_id: int, role_id: int = 0) -> None:
     """Require CREATE on the schema of an object that is renamed, moved or given a new owner."""
     schema = c.catalog.by_id(schema_id)
-    if isinstance(schema, SchemaDesc) and schema.name != c.info.temporary and not c.authority.superuser:
-        c.authority.of(role_id or c.info.role_id).must_have(schema, CREATE)
+    if isinstance(schema, SchemaDesc) and schema.name != c.info.temporary and not c.acl_checker.superuser:
+        c.acl_checker.of(role_id or c.info.role_id).must_have(schema, CREATE)
 
 
 def must_allow_results(c: DdlContext, before: Catalog) -> None:
     """Require USAGE on newly used types, and CREATE on the schemas of renamed or moved objects."""
-    if c.info.authority(before).superuser:
+    if c.info.acl_checker(before).superuser:
         return
     for was, now in c.catalog.changes_since(before):
         if now is None:
             continue
         for used in map(c.catalog.by_id, sorted(_types_of(now) - _types_of(was))):
             if isinstance(used, TypeDesc):
-                c.authority.must_have(used, USAGE)
+                c.acl_checker.must_have(used, USAGE)
         schema_id = getattr(now, "schema_id", 0)
         if was is not None and (was.name, getattr(was, "schema_id", 0)) != (now.name, schema_id):
             must_create_in(c, schema_id)

@@ -63,8 +63,8 @@ def _must_be_free(c: DdlContext, name: str) -> None:
 def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
     """Require CREATEROLE to manage a role, and superuser to manage a superuser."""
     if role.superuser:
-        c.authority.must_be_superuser(f"{verb} superusers")
-    if not c.authority.has_attribute("createrole"):
+        c.acl_checker.must_be_superuser(f"{verb} superusers")
+    if not c.acl_checker.has_attribute("createrole"):
         raise sql_error("42501", f"permission denied to {verb} role")
 
 
@@ -101,7 +101,7 @@ async def create_role(c: DdlContext, node: CreateRole) -> str:
     options = {"login": node.login} | {option.name: option.value for option in node.options}
     for name in _BY_SUPERUSERS:
         if options.get(name):
-            c.authority.must_be_superuser(f"create roles with {name.upper()}")
+            c.acl_checker.must_be_superuser(f"create roles with {name.upper()}")
     must_manage(c, plain_role(0, node.name), "create")
     _must_be_free(c, node.name)
     c.apply([_with_options(c, plain_role(await allocate_ids(c.kv, 1), node.name), options)])
@@ -127,7 +127,7 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
         _must_be_free(c, options["name"])
     for name in _BY_SUPERUSERS:
         if name in options or (name == "replication" and role.replication):
-            c.authority.must_be_superuser(f"alter roles with {name.upper()}, or change that attribute")
+            c.acl_checker.must_be_superuser(f"alter roles with {name.upper()}, or change that attribute")
     if role.id != c.info.role_id or set(options) - {"password"}:
         must_manage(c, role, "alter")
     made = _with_options(c, role, options)
@@ -211,8 +211,8 @@ async def grant_role(c: DdlContext, node: GrantRole) -> str:
         for member in node.members:
             role, found = find_role(c, name), find_role(c, member)
             if role.superuser:
-                c.authority.must_be_superuser("alter superusers")
-            if not (c.authority.has_attribute("createrole") or c.authority.administers(role.id)):
+                c.acl_checker.must_be_superuser("alter superusers")
+            if not (c.acl_checker.has_attribute("createrole") or c.acl_checker.administers(role.id)):
                 raise sql_error("42501", f'must have admin option on role "{role.name}"')
             if node.gives:
                 _add_member(c, role, found, Membership(role.id, grantor.id, node.admin))
@@ -223,11 +223,11 @@ async def grant_role(c: DdlContext, node: GrantRole) -> str:
 
 def _add_member(c: DdlContext, role: RoleDesc, member: RoleDesc, made: Membership) -> None:
     if made.grantor_id != c.info.role_id:
-        c.authority.must_be_superuser("set grantor")
+        c.acl_checker.must_be_superuser("set grantor")
     if role.id == DATABASE_OWNER_ID:
         raise sql_error("0A000", f'role "{role.name}" cannot have explicit members')
     must_not_be_reserved(member.name)
-    if member.id in c.authority.of(role.id).memberships:
+    if member.id in c.acl_checker.of(role.id).memberships:
         raise sql_error("0LP01", f'role "{role.name}" is a member of role "{member.name}"')
     if any(one.role_id == role.id and one.admin >= made.admin for one in member.memberships):
         c.note(f'role "{member.name}" is already a member of role "{role.name}"')

@@ -28,10 +28,10 @@ from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.routine_bodies import (
     bind_body,
+    check_language,
     declared_call,
     declared_type,
     located_in,
-    must_know_language,
     plan_sql_body,
 )
 from txndb.sql.parse import ast, parse
@@ -78,14 +78,14 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     if not made.language and not made.form:
         raise _invalid("no language specified")
     made = replace(made, language=made.language or "sql")
-    must_know_language(made.language)
+    check_language(made.language)
     if body is None:
         raise _invalid("no function body specified")
     _check_arguments(made)
     _check_types(made)
     made = await store_routine(c, made, or_replace=node.or_replace)
     if made.form or c.info.settings.get("check_function_bodies") != "off":
-        with located_in(body), routines_of(c.env).nesting.settings(made.settings):
+        with located_in(body), routines_of(c.env).call_stack.settings(made.settings):
             _check_body(c, made)
     return f"CREATE {node.kind}"
 
@@ -96,7 +96,7 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
     if old is not None:
         if not or_replace:
             raise sql_error("42723", f'function "{made.name}" already exists with same argument types')
-        c.authority.must_own(old)
+        c.acl_checker.must_own(old)
         _check_replacement(old, made)
         made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
     else:
@@ -166,7 +166,7 @@ def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dic
         case "schema":
             return {"schema_id": cast(SchemaDesc, find_schema(c, value)).id}
         case "leakproof" if value:
-            c.authority.must_be_superuser("define a leakproof function")
+            c.acl_checker.must_be_superuser("define a leakproof function")
         case "rows" if not function.returns_set:
             raise sql_error("22023", "ROWS is not applicable when function does not return a set")
         case "cost" | "rows":
@@ -186,7 +186,7 @@ def _settings(
         settings[name] = c.info.parameters.show(name)
     else:
         settings[name] = ", ".join(map(quote_identifier, values) if name == "search_path" else values)
-    with routines_of(c.env).nesting.settings([(name, settings[name])]):  # raises for an invalid setting
+    with routines_of(c.env).call_stack.settings([(name, settings[name])]):  # raises for an invalid setting
         return tuple(settings.items())
 
 
@@ -298,7 +298,7 @@ def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bo
 async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
     """Run ALTER or COMMENT ON for a routine."""
     found = find_routine(c, node.kind, node.signature)
-    c.authority.must_own(found)
+    c.acl_checker.must_own(found)
     if node.options[0].name == "owner":
         hand_over(c, found, find_role(c, node.options[0].value))
         return f"ALTER {node.kind}"
@@ -317,7 +317,7 @@ async def drop_routines(c: DdlContext, node: DropRoutine) -> str:
         try:
             function = find_routine(c, node.kind, which)
             if not owns_schema(c, function.schema_id):
-                c.authority.must_own(function)
+                c.acl_checker.must_own(function)
             found.append(Address(function.id))
         except SqlError as error:
             if not node.if_exists or error.code not in ("42883", "42704", "3F000"):

@@ -37,7 +37,7 @@ _KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATER
 
 async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
     owner = find_role(c, node.role or "")
-    c.authority.must_be_member(owner)
+    c.acl_checker.must_be_member(owner)
     name = node.name or owner.name
     c.needs("schemas", node.pos)
     _must_not_be_reserved(name)
@@ -152,7 +152,7 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
     assert found is not None
     if found.id == PUBLIC_SCHEMA_ID:
         raise FeatureNotSupportedError("the schema public cannot be renamed", position=node.pos)
-    c.authority.must_have(c.database, CREATE)
+    c.acl_checker.must_have(c.database, CREATE)
     _must_not_be_reserved(node.new)
     if node.new == "public" and c.database.public_dropped:
         raise FeatureNotSupportedError("a schema cannot be renamed to public", position=node.pos)
@@ -185,7 +185,7 @@ async def own(c: DdlContext, node: ast.Owner) -> str:
         c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name)
     )
     if index:
-        c.authority.must_own(index[0])
+        c.acl_checker.must_own(index[0])
         if find_role(c, node.role).id != index[0].owner_id:
             c.warn(f'cannot change owner of index "{name.name}"', "42809")
     elif (found := find_owned(c, node.kind, name, if_exists=node.if_exists)) is not None:
@@ -216,7 +216,7 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
             schema = find_schema(c, node.name.name)
             assert schema is not None
             if schema.id == PUBLIC_SCHEMA_ID:
-                c.authority.must_be_superuser("comment on the schema that all databases share")
+                c.acl_checker.must_be_superuser("comment on the schema that all databases share")
             c.apply([msgspec.structs.replace(schema, comment=text)])
         case "TYPE":
             stored = find_type_named(c, node.name)
@@ -237,7 +237,7 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     found = c.catalog.relation(c.info.database_id, relation.name, schema_id_of(c.catalog, c.info, relation))
     type_ = None if found else find_stored_type(CatalogContext(c.catalog, c.info), relation.parts)
     if (holder := found or type_) is not None:
-        c.authority.must_own(holder)
+        c.acl_checker.must_own(holder)
     if type_ is not None and type_.composite:
         return _with_column(type_, type_.columns, name.name, text)
     if found is None:

@@ -81,7 +81,7 @@ async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
     for name in node.names:
         if found := _find(c, [name.schema] if name.schema else c.info.search_path, name.name):
             table, old = found
-            c.authority.must_own(table, f"statistics object {old.name}")
+            c.acl_checker.must_own(table, f"statistics object {old.name}")
             left = [_changed(c, table, one, node) if one is old else one for one in table.statistics]
             c.apply([replace(table, statistics=tuple(filter(None, left)))])
         elif node.if_exists:

@@ -31,7 +31,7 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
             "42P16", "cannot create temporary relation in non-temporary schema", position=name.pos
         )
     c.needs("temporary tables", name.pos)
-    if not c.authority.has(c.database, TEMPORARY):
+    if not c.acl_checker.has(c.database, TEMPORARY):
         raise sql_error(
             "42501",
             f'permission denied to create temporary tables in database "{c.info.database}"',

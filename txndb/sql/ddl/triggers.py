@@ -56,7 +56,7 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     c.needs("triggers", node.pos)
     owner = _relation(c, node.table)
     _check_kind(owner, node)
-    c.authority.must_have(owner, lists.TRIGGER)
+    c.acl_checker.must_have(owner, lists.TRIGGER)
     _check_transitions(owner, node)
     st, when = c.statement(), None
     if node.when is not None:
@@ -88,7 +88,7 @@ def _function(c: DdlContext, name: ast.Name) -> FunctionDesc:
     found = next((f for _, f in visible_functions(c.statement(), name.parts) if not f.inputs), None)
     if found is None:
         raise sql_error("42883", f"function {name}() does not exist")
-    c.authority.must_have(found, lists.EXECUTE)
+    c.acl_checker.must_have(found, lists.EXECUTE)
     if found.result.type_oid != TRIGGER.oid:
         raise sql_error("42P17", f"function {name} must return type trigger")
     return found
@@ -161,7 +161,7 @@ def _check_when(c: DdlContext, owner: TableDesc | ViewDesc, node: CreateTrigger,
 async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
     try:
         owner = _relation(c, node.table)
-        c.authority.must_own(owner)
+        c.acl_checker.must_own(owner)
         c.apply([without_trigger(owner, _trigger(owner, node.name))])
     except SqlError as error:
         if not node.if_exists or error.code not in ("42P01", "42704"):
@@ -173,7 +173,7 @@ async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
 async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
     """Run ALTER TRIGGER … RENAME or COMMENT ON TRIGGER."""
     owner = _relation(c, node.table)
-    c.authority.must_own(owner)
+    c.acl_checker.must_own(owner)
     old = _trigger(owner, node.name)
     c.apply(
         [with_trigger(owner, replace(old, name=node.new) if node.new else replace(old, comment=node.comment))]

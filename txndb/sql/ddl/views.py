@@ -11,7 +11,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import Scope, target_schema_id
-from txndb.sql.binder.targets import ChangeTarget
+from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
@@ -60,7 +60,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
             raise sql_error("42P07", f'relation "{name}" already exists')
         if not isinstance(old, ViewDesc):
             raise sql_error("42809", f'"{name}" is not a view')
-        c.authority.must_own(old)
+        c.acl_checker.must_own(old)
         _check_replacement(old, columns)
     made = ViewDesc(
         old.id if old is not None else await allocate_ids(c.kv, 1),
@@ -93,7 +93,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
 def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
     name = ast.Name((view.name,), oid=view.id)
     try:
-        target = ChangeTarget(QueryBinder(c.inspecting()), name, "UPDATE")
+        target = DmlTarget(QueryBinder(c.inspecting()), name, "UPDATE")
     except SqlError:
         return ()
     return () if target.instead else tuple(at for at, column in enumerate(target.columns.values()) if column)
@@ -193,7 +193,7 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
     insert = ast.Insert(ast.Name((table.name,), oid=table.id), None, (), (), query)
     st = c.statement()
-    st.demands.filled = table.id
+    st.required_privileges.fill_target_id = table.id
     plan = plan_statement(st, insert)
     x = c.x.with_params([*c.x.params, *[None] * plan.outer_count])
     x.catalog = c.catalog

@@ -32,7 +32,7 @@ from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
 from txndb.sql.executor.operators.join import HashJoin, LoopJoin
-from txndb.sql.executor.operators.lock_rows import LockRows, Target
+from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
 from txndb.sql.executor.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
@@ -47,7 +47,7 @@ from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, Places, columns_of, is_volatile
+from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.core import BOOL
 
@@ -165,7 +165,7 @@ class Builder:
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
         before = self._locking
-        members = dict(zip(node.member_ids, map(self.build, node.members), strict=True))
+        members = dict(zip(node.table_ids, map(self.build, node.members), strict=True))
         self._locking = min(self._locking, before + 1)  # they are one relation
         return Append(
             members, node.pruning, row_tuple(self.gen(), node.pruning.values if node.pruning else ())
@@ -196,13 +196,13 @@ class Builder:
 
     def _filter(self, node: ph.FilterRows) -> ops.Operator:
         below = self._input(node.input, node.conditions)
-        if _is_gate(node):
+        if _is_one_time_filter(node):
             return ops.OneTimeFilter(below, row_condition(self.gen(), node.conditions))
         return ops.Filter(below, batch_filter(self.gen(node.input), node.conditions))
 
     def _project(self, node: ph.ProjectRows) -> ops.Operator:
         below = node.input
-        if isinstance(below, ph.FilterRows) and not _is_gate(below) and not self.effects.possible:
+        if isinstance(below, ph.FilterRows) and not _is_one_time_filter(below) and not self.effects.possible:
             return _projection(self.build(below.input), self.gen(below.input), node.exprs, below.conditions)
         return _projection(self._input(below, node.exprs), self.gen(below), node.exprs)
 
@@ -328,7 +328,7 @@ class Builder:
             slots,
             node.subplan.width,
             forms=any(c.type.has_forms for c, _ in node.outer),
-            again=node.again,
+            reruns=node.reruns,
             first=None if node.first is None else self.param_count + node.first - OUTER_PARAM,
             keyed=keyed,
             may_fail=node.may_fail,
@@ -337,7 +337,7 @@ class Builder:
     def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
         targets = [
-            Target(target, [node.layout[column.id] for column in target.key]) for target in node.targets
+            LockedTable(target, [node.layout[column.id] for column in target.key]) for target in node.targets
         ]
         return LockRows(self.build(node.input), targets, wanted=wanted)
 
@@ -421,7 +421,7 @@ def _any_wide(left: Sequence[Expr], right: Sequence[Expr]) -> bool:
 def _over_projection(node: ph.HashAggregate) -> tuple[list[Expr], ph.HashAggregate]:
     """Split an aggregation into the expressions that it reads, and an aggregation of their values."""
     exprs: list[Expr] = []
-    places = Places()
+    places = ExprIndex()
 
     def column(expr: Expr, condition: Expr | None = None) -> Expr:
         if condition is not None:  # The arguments are not evaluated for rows that FILTER drops.
@@ -446,7 +446,7 @@ def _used_slots(node: ph.IndexScan) -> frozenset[int] | None:
     return frozenset(node.layout[column] for column in node.used if column in node.layout)
 
 
-def _is_gate(node: ph.FilterRows) -> bool:
+def _is_one_time_filter(node: ph.FilterRows) -> bool:
     return not any(columns_of(c) or is_volatile(c) for c in node.conditions)
 
 

@@ -35,18 +35,18 @@ from txndb.sql.plan.expr import (
     And,
     Call,
     Case,
+    CheckElements,
     Coalesce,
     Col,
     Const,
-    Each,
     Expr,
-    Extreme,
     InList,
     InSet,
     IsDistinct,
     IsTest,
     Let,
     MakeArray,
+    MinMax,
     Not,
     Operand,
     Or,
@@ -373,7 +373,7 @@ class Codegen:
         self._operands.pop()
         return f"({body} if ({name} := {value},) else None)"
 
-    def _each(self, expr: Each) -> str:
+    def _each(self, expr: CheckElements) -> str:
         value = self.value(expr.value)
         self._operands.append(self.temp())
         body = self.value(expr.body)
@@ -390,7 +390,7 @@ class Codegen:
             source = f"{name} if ({name} := {value}) is not None else {source}"
         return f"({source})"
 
-    def _extreme(self, expr: Extreme) -> str:
+    def _extreme(self, expr: MinMax) -> str:
         items = self.items(expr.args)
         return f"{self.bind(_extreme, 'f')}(({items}), {expr.greatest!r}, {self.bind(expr.less, 'f')})"
 
@@ -546,10 +546,10 @@ _VALUES: dict[type, Callable[[Codegen, Any], str]] = {
     InSet: Codegen._in_set,
     Case: Codegen._case,
     Let: Codegen._let,
-    Each: Codegen._each,
+    CheckElements: Codegen._each,
     Operand: Codegen._operand,
     Coalesce: Codegen._coalesce,
-    Extreme: Codegen._extreme,
+    MinMax: Codegen._extreme,
     Quantified: Codegen._quantified,
     MakeArray: Codegen._make_array,
     Subscript: Codegen._subscript,

@@ -37,7 +37,7 @@ class RowChanges(NamedTuple):
 _NOTHING_DEFERRED = Deferred()
 
 
-class Work:
+class StatementState:
     """The state that a statement shares with its subqueries."""
 
     __slots__ = ("block", "rows", "triggers", "usage", "watchers")
@@ -98,7 +98,7 @@ class ExecContext:
         self.unlocked: ReadView | None = None
         """The view from which the nearest `LockRows` operator reads its targets."""
         self.held = 0
-        self.work = Work()
+        self.work = StatementState()
         self.changed: list[RowChanges] | None = None
         """The queue of row changes to check at the end of the statement (`constraint_queue`)."""
         self.deferred = deferred

@@ -18,7 +18,7 @@ class PendingCheck(NamedTuple):
     gone_from: int = 0
     """The id of the referenced table."""
     firing: Any = None
-    """For a constraint trigger: its call (`routine_runtime.Firing`)."""
+    """For a constraint trigger: its call (`routine_runtime.TriggerEvent`)."""
 
 
 Mark = tuple[list[PendingCheck], int, bool | None, dict[int, bool]]

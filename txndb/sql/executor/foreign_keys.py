@@ -422,7 +422,7 @@ class Reference:
             # Foreign key actions bypass privileges and policies.
             owner = msgspec.structs.replace(session.info, role_id=table.owner_id)
             statement = BindContext(x.catalog, owner, session.virtual, list(given), x.env)
-            statement.demands.authority = statement.demands.user.of(ROOT_ROLE_ID)
+            statement.required_privileges.acl_checker = statement.required_privileges.user.of(ROOT_ROLE_ID)
             node = msgspec.structs.replace(node, table=ast.Name((table.name,), node.table.only, table.id))
             plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
             builder, root = Builder(x.catalog, len(plan.param_types)), plan.root

@@ -117,12 +117,12 @@ class LockAndRecheck(Operator):
         def read() -> Awaitable[Rows]:
             x.shared.clear()  # CTEs were read at the old snapshot too
             x.shared.update(before)
-            routines_of(x.env).nesting.forget_subqueries()
+            routines_of(x.env).call_stack.forget_subqueries()
             return self.input.collect(x)
 
         if view is x.view:
             return await view.choose(read, self.keys_of)
-        with routines_of(x.env).nesting.savepoint() as undo:  # functions do more than write rows
+        with routines_of(x.env).call_stack.savepoint() as undo:  # functions do more than write rows
             return await view.choose(lambda: undo() or read(), self.keys_of)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:

@@ -10,7 +10,7 @@ from typing import Any
 
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import shown_columns, table_of
-from txndb.sql.catalog.partition_bounds import division_of
+from txndb.sql.catalog.partition_bounds import bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.table import table_codec
 
@@ -19,7 +19,7 @@ def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) ->
     """Return the key in a partition's unique index for these values by column name, or None if there is no
     partition."""
     while table.strategy:
-        found = division_of(catalog, table).find([values[part.column] for part in table.partition_key])
+        found = bounds_of(catalog, table).find([values[part.column] for part in table.partition_key])
         if not found:
             return None
         table = table_of(catalog, found)

@@ -10,7 +10,7 @@ from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
-from txndb.sql.optimizer.routine_bodies import Declared
+from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.context import EvalContext, RoutineCalls
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.nested.records import Record
@@ -18,7 +18,7 @@ from txndb.sql.types.nested.records import Record
 T = TypeVar("T")
 
 
-class Firing(NamedTuple):
+class TriggerEvent(NamedTuple):
     """One call of a trigger's function. The lists are the transition tables."""
 
     trigger: TriggerDesc
@@ -35,7 +35,7 @@ class ActiveCalls(Protocol):
 
     places: list[Callable[[], str]]
 
-    def convert(self, value: Any, source: SqlType, target: Declared) -> Any: ...
+    def convert(self, value: Any, source: SqlType, target: DeclaredType) -> Any: ...
     def forget_subqueries(self) -> None: ...
     def savepoint(self) -> AbstractContextManager[Callable[[], None]]: ...
     def settings(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]: ...
@@ -48,7 +48,7 @@ class RoutineRuntime(RoutineCalls, Protocol):
     watchers: list[StatementSnapshot]
 
     @property
-    def nesting(self) -> ActiveCalls: ...
+    def call_stack(self) -> ActiveCalls: ...
     async def entered(
         self,
         x: ExecContext,
@@ -56,8 +56,8 @@ class RoutineRuntime(RoutineCalls, Protocol):
         relations: Collection[int] | None = (),
     ) -> T: ...
     def is_replica(self) -> bool: ...
-    def fire(self, firing: Firing) -> Record | None: ...
-    def holds(self, firing: Firing) -> bool: ...
+    def fire(self, firing: TriggerEvent) -> Record | None: ...
+    def holds(self, firing: TriggerEvent) -> bool: ...
 
 
 def routines_of(env: EvalContext) -> RoutineRuntime:

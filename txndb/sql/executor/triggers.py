@@ -20,9 +20,9 @@ from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
-from txndb.sql.executor.routine_runtime import Firing, routines_of
+from txndb.sql.executor.routine_runtime import TriggerEvent, routines_of
 from txndb.sql.executor.table import column_type
-from txndb.sql.optimizer.routine_bodies import Declared
+from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.nested.records import Record, class_of
 
 
@@ -30,8 +30,8 @@ class AfterTriggers:
     """The AFTER triggers that one statement has yet to fire."""
 
     def __init__(self) -> None:
-        self.rows: list[Firing] = []
-        self.statements: dict[tuple[int, str], Firing] = {}
+        self.rows: list[TriggerEvent] = []
+        self.statements: dict[tuple[int, str], TriggerEvent] = {}
         self.transitions: dict[tuple[int, str], tuple[list[Record], list[Record]]] = {}
         """The transition tables by table and event. An entry exists once the BEFORE STATEMENT triggers have fired."""
 
@@ -47,7 +47,7 @@ class AfterTriggers:
             routines_of(x.env).fire(firing)
 
 
-async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
+async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None:
     """Fire the deferred triggers that have not been dropped."""
     for firing in firings:
         table = x.catalog.by_id(firing.table.id)
@@ -92,7 +92,7 @@ class Triggers:
         self._positions = [column.position for column in columns]
         self._generated = {column.position for column in columns if column.generated is not None}
         self._constrained = {
-            column.position: Declared(column_type(column), column.domain_id)
+            column.position: DeclaredType(column_type(column), column.domain_id)
             for column in columns
             if (column.domain_id or column.fields) and column.generated is None
         }
@@ -107,14 +107,14 @@ class Triggers:
 
     def _due(
         self, triggers: Iterable[TriggerDesc], new: Record | None, old: Record | None
-    ) -> Iterator[Firing]:
+    ) -> Iterator[TriggerEvent]:
         rows = self._transitions()
         for trigger in triggers:
-            firing = Firing(trigger, self._table, self._event, new, old, *rows)
+            firing = TriggerEvent(trigger, self._table, self._event, new, old, *rows)
             if trigger.when is None or self._routines.holds(firing):
                 yield firing
 
-    def _of_statement(self, timing: str) -> Iterator[Firing]:
+    def _of_statement(self, timing: str) -> Iterator[TriggerEvent]:
         return self._due([t for t in self._all if not t.for_each_row and t.timing == timing], None, None)
 
     def begin(self) -> None:
@@ -143,7 +143,7 @@ class Triggers:
         for position, value in zip(self._positions, record, strict=True):
             if value is not cells[position] and position in self._constrained:
                 declared = self._constrained[position]
-                self._routines.nesting.convert(value, declared.type, declared)
+                self._routines.call_stack.convert(value, declared.type, declared)
             cells[position] = value
         return tuple(cells)
 

@@ -93,7 +93,7 @@ def _set_weight(vector: str, weight: str, lexemes: list[Any] | None = None) -> s
 
 
 def _delete(vector: str, lexemes: Any) -> str:
-    return vectors.without(vector, elements([lexemes]))
+    return vectors.delete_lexemes(vector, elements([lexemes]))
 
 
 def _filter(vector: str, weights: list[Any]) -> str:

@@ -27,7 +27,7 @@ from txndb.sql.plan.expr import (
     is_volatile,
 )
 from txndb.sql.plan.logical import Scan
-from txndb.sql.plan.physical import Bounds, IndexScan, Search
+from txndb.sql.plan.physical import Bounds, IndexScan, InvertedSearch
 from txndb.sql.types import gin_keys
 from txndb.sql.types.core import type_by_oid
 
@@ -194,7 +194,7 @@ def choose_path(
     return made
 
 
-def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator[Search]:
+def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator[InvertedSearch]:
     """The conditions that an inverted index answers."""
     for index in scan.table.indexes:
         if not (index.classes and index.valid and _is_implied(scan, index, constraints)):
@@ -207,7 +207,7 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
                 place = index.columns.index(positions[column.id])
                 known = not columns_of(value) and not is_volatile(value)
                 if known and operator in gin_keys.OPERATORS[index.classes[place]]:
-                    yield Search(index, place, operator, value)
+                    yield InvertedSearch(index, place, operator, value)
 
 
 def _operator_forms(filters: tuple[Expr, ...]) -> Iterator[tuple[Expr, str, Expr]]:

@@ -29,7 +29,7 @@ def plan_append(scan: Scan, wanted: Wanted, *, limited: bool) -> Physical:
         rows=max(rows) if pruning.prunes else sum(rows),
         table=scan.table,
         members=members,
-        member_ids=tuple(member.table.id for member in scan.members),
+        table_ids=tuple(member.table.id for member in scan.members),
         pruning=pruning if members and pruning.prunes else None,
     )
 

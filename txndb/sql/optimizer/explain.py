@@ -18,13 +18,13 @@ from txndb.sql.plan.expr import (
     Col,
     Const,
     Expr,
-    Extreme,
     InList,
     InSet,
     IsDistinct,
     IsTest,
     Let,
     MakeArray,
+    MinMax,
     Not,
     Operand,
     Or,
@@ -94,7 +94,7 @@ def _operation(expr: Expr, args: tuple[ast.Expr, ...]) -> ast.Expr:
             return ast.InList(args[0], args[1:])
         case Coalesce():
             return ast.FunctionCall(("coalesce",), args)
-        case Extreme():
+        case MinMax():
             return ast.FunctionCall(("greatest" if expr.greatest else "least",), args)
         case Quantified():
             return ast.QuantifiedArray(expr.name, "ALL" if expr.all else "ANY", args[0], args[1])

@@ -54,40 +54,40 @@ class Pruning:
             ]
             if all(equal):
                 slots = [self._slot(some[0]) for some in equal]
-                return lambda values: {level.division.find([values[slot] for slot in slots])}
+                return lambda values: {level.partition_bounds.find([values[slot] for slot in slots])}
             if level.table.strategy == "hash":
                 return None
         tests = [test for condition in conditions if (test := self._test(level, condition))]
         return (lambda values: set.intersection(*[test(values) for test in tests])) if tests else None
 
     def _test(self, level: PartitionLevel, condition: Expr) -> Test | None:
-        key, division = level.key[0], level.division
+        key, partition_bounds = level.key[0], level.partition_bounds
         match condition:
             case And():
                 return self._all(level, condition.args)
             case Or():
                 return _any([self._all(level, (arg,)) for arg in condition.args])
             case IsTest(test="NULL", negated=False) if condition.arg == key:
-                return lambda _: {division.find((None,))}
+                return lambda _: {partition_bounds.find((None,))}
             case InList() if all(
                 _compares_key(key, condition.arg, item, item.type) for item in condition.items
             ):
-                return _any([self._comparison(division, "=", item) for item in condition.items])
+                return _any([self._comparison(partition_bounds, "=", item) for item in condition.items])
             case Quantified(name="=", all=False, array=array) if _compares_key(
                 key, condition.left, array, element_of(array.type)
             ):
                 slot = self._slot(array)
                 return lambda values: {
-                    one for v in _elements(values[slot]) for one in division.may_hold("=", v)
+                    one for v in _elements(values[slot]) for one in partition_bounds.may_hold("=", v)
                 }
         for operator, value in _key_comparisons(key, condition):
-            if operator == "=" or division.strategy != "hash":
-                return self._comparison(division, operator, value)
+            if operator == "=" or partition_bounds.strategy != "hash":
+                return self._comparison(partition_bounds, operator, value)
         return None
 
-    def _comparison(self, division: PartitionBounds, operator: str, value: Expr) -> Test:
+    def _comparison(self, partition_bounds: PartitionBounds, operator: str, value: Expr) -> Test:
         slot = self._slot(value)
-        return lambda values: division.may_hold(operator, values[slot])
+        return lambda values: partition_bounds.may_hold(operator, values[slot])
 
 
 def _elements(array: Any) -> list[Any]:

@@ -454,7 +454,7 @@ def _apply(node: lo.Apply, want: RequiredProps) -> Physical:
         kind=node.kind,
         outer=node.outer,
         may_fail=node.may_fail,
-        again=bool(node.outer) and lo.is_volatile_plan(node.subplan),
+        reruns=bool(node.outer) and lo.is_volatile_plan(node.subplan),
         first=node.param if node.first else None,
         keyed=_hashed_subplan(node, subplan) if node.kind in ("exists", "set") and node.outer else None,
     )

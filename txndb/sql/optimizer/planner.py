@@ -10,9 +10,9 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.limits import TARGETS_MAX
 from txndb.sql.binder.calls import bind_routine, has_side_effects
-from txndb.sql.binder.child_tables import bind_members
+from txndb.sql.binder.child_tables import bind_child_tables
 from txndb.sql.binder.dml import BoundDml, DmlBinder, no_rows
-from txndb.sql.binder.dml_policies import with_rights
+from txndb.sql.binder.dml_policies import with_privilege_checks
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.from_clause import check_unreferenced_ctes
 from txndb.sql.binder.inheritance import is_append_rel
@@ -60,17 +60,17 @@ def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
 def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
     """Plan a query or a DML statement. Parameters of undetermined type become text. Raise 42501 if a privilege is
     missing, unless the plan is not meant to be run."""
-    st.demands.with_policies = to_run
+    st.required_privileges.with_policies = to_run
     if st.variables is not None:
         node = st.variables.prepared(st, node)
     body = node.body if isinstance(node, ast.Query) else None
     _refuse_nested_as_of(node, body if isinstance(body, ast.Select) else None)
-    st.plan_change = partial(_plan_change, st)
-    plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_change(st, node)
+    st.plan_modifying_cte = partial(_plan_modification, st)
+    plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_modification(st, node)
     read = len(st.changes)
     check_unreferenced_ctes(QueryBinder(st))
     if to_run:
-        st.demands.check_all()
+        st.required_privileges.check_all()
     if st.changes:
         changes = tuple((change.number, change.plan.root) for change in st.changes)
         plan = msgspec.structs.replace(plan, changes=changes, locks=True, changes_read=read)
@@ -110,7 +110,7 @@ def _wants_constants(node: Root) -> bool:
     return any(map(_wants_constants, node.inputs()))
 
 
-def _plan_change(st: BindContext, node: ast.Statement) -> Plan:
+def _plan_modification(st: BindContext, node: ast.Statement) -> Plan:
     binder = DmlBinder(st)
     match node:
         case ast.Insert():
@@ -125,7 +125,7 @@ def _plan_change(st: BindContext, node: ast.Statement) -> Plan:
             return _plan_call(st, node)
         case _:
             raise FeatureNotSupportedError(f"{type(node).__name__} cannot be planned", position=node.pos)
-    return _plan_dml(st, with_rights(binder, bound))
+    return _plan_dml(st, with_privilege_checks(binder, bound))
 
 
 def _plan_call(st: BindContext, node: CallProcedure) -> Plan:
@@ -231,7 +231,7 @@ def _plan_dml(st: BindContext, bound: BoundDml) -> Plan:
         else:
             root = DeletePlan(table=bound.table, input=physical, layout=layout, returning=bound.returning)
     if is_append_rel(bound.table):
-        root = msgspec.structs.replace(root, inheritance=bind_members(st, bound))
+        root = msgspec.structs.replace(root, inheritance=bind_child_tables(st, bound))
     output = None
     if bound.returning is not None:
         output = output_columns(st, list(bound.names), bound.returning)

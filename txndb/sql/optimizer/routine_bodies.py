@@ -59,7 +59,7 @@ TRIGGER_VARIABLES: Final = {
 }
 
 
-class Declared(NamedTuple):
+class DeclaredType(NamedTuple):
     """The type of a variable, a field or a result."""
 
     type: SqlType
@@ -71,15 +71,15 @@ class BoundBody(NamedTuple):
     follows, and in a trigger then NEW, OLD, the new and the old transition table, and `TRIGGER_VARIABLES`."""
 
     code: pl.Routine | list[pl.Sql]
-    declared: list[Declared]
+    declared: list[DeclaredType]
     given: Variables
 
 
-def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> Declared:
+def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> DeclaredType:
     """The type that a declaration names."""
     if isinstance(node, ast.TypeName):
         domain = find_domain(st, node)
-        return Declared(resolve_type_name(st, node), domain.id if domain is not None else 0)
+        return DeclaredType(resolve_type_name(st, node), domain.id if domain is not None else 0)
     *table, name = node.parts
     if not table:
         raise sql_error("42601", f'invalid type name "{name}%TYPE"', position=node.pos)
@@ -91,20 +91,20 @@ def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> Declare
         rows = row_type((type_by_oid(c.type_oid), c.name) for c in owner.columns if not c.hidden)
     else:
         rows = row_type_of(owner)
-    return _of_field(st, rows, name) if name else Declared(rows)
+    return _of_field(st, rows, name) if name else DeclaredType(rows)
 
 
-def declared_fields(catalog: Catalog, rows: SqlType) -> list[Declared]:
+def declared_fields(catalog: Catalog, rows: SqlType) -> list[DeclaredType]:
     """The fields of a row type, with their domains."""
     if rows.category != "C":
-        return [Declared(type_) for _, type_ in rows.fields]
+        return [DeclaredType(type_) for _, type_ in rows.fields]
     return [
-        Declared(type_by_oid(c.type_oid).with_typmod(c.typmod), c.domain_id)
+        DeclaredType(type_by_oid(c.type_oid).with_typmod(c.typmod), c.domain_id)
         for c in attributes_of(catalog, rows.oid)
     ]
 
 
-def _of_field(st: BindContext, rows: SqlType, name: str) -> Declared:
+def _of_field(st: BindContext, rows: SqlType, name: str) -> DeclaredType:
     return declared_fields(st.catalog, rows)[place_of_field(st, rows, name, 0)[0]]
 
 
@@ -112,7 +112,9 @@ def bind_body(
     st: BindContext, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
 ) -> BoundBody:
     """Bind a body for the types of one call. The result type of a trigger function is the row type of its table."""
-    declared = [Declared(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)]
+    declared = [
+        DeclaredType(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)
+    ]
     if function.language == "sql":
         inputs, text = function.inputs, function.body
         slots = argument_slots(function.name, inputs)
@@ -129,7 +131,7 @@ def bind_body(
     for name, type_ in _special_variables(function, call.result, trigger):
         slots[name] = slots[function.name, *name] = len(names)
         names.append(name[-1])
-        declared.append(Declared(type_))
+        declared.append(DeclaredType(type_))
     has_value = not function.outputs and function.result.type_oid != VOID.oid
     routine = parse_body(function.body, names, slots, Returns(function.returns_set, has_value))
     for variable in routine.variables[len(names) :]:
@@ -157,7 +159,7 @@ def _special_variables(
         yield from (((name,), type_) for name, type_ in TRIGGER_VARIABLES.items())
 
 
-def must_know_language(name: str) -> None:
+def check_language(name: str) -> None:
     """Raise 0A000 or 42704 for a language other than SQL and PL/pgSQL."""
     if name in ("c", "internal"):
         raise FeatureNotSupportedError(f"functions in language {name} are not supported")

@@ -267,7 +267,9 @@ class _Deparser:
             case ast.SubqueryRef():
                 return _words("LATERAL" * n.lateral, f"({self.sql(n.query)})", n.alias and self.sql(n.alias))
             case ast.FunctionRef():
-                calls = f"ROWS FROM({self._list((n.call, *n.beside))})" if n.beside else self.sql(n.call)
+                calls = (
+                    f"ROWS FROM({self._list((n.call, *n.more_calls))})" if n.more_calls else self.sql(n.call)
+                )
                 columns = ", ".join(f"{quote_ident(d.name)} {self.sql(d.type)}" for d in n.definitions)
                 alias = (self.sql(n.alias) if n.alias else "AS ") + (columns and f"({columns})")
                 return _words("LATERAL" * n.lateral, calls, "WITH ORDINALITY" * n.ordinality, alias)

@@ -435,7 +435,7 @@ class FunctionRef(FromItem, frozen=True, eq=False):
     alias: Alias | None = None
     lateral: bool = False
     ordinality: bool = False
-    beside: tuple[FunctionCall, ...] = ()
+    more_calls: tuple[FunctionCall, ...] = ()
     """Further functions that advance together with the first. Shorter results are padded with NULL."""
     definitions: tuple[ColumnType, ...] = ()
     """`AS x(a int, b text)`."""

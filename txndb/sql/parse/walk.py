@@ -25,11 +25,13 @@ def nodes_in(tree: object) -> Iterator[ast.Node]:
             stack.append(msgspec.structs.astuple(node))
 
 
-def rebuilt(tree: N, change: Callable[[ast.Node], ast.Node]) -> N:
+def transform_tree(tree: N, change: Callable[[ast.Node], ast.Node]) -> N:
     """Return a copy of the tree with `change` applied to each node, from the top down."""
     if isinstance(tree, tuple):
-        return cast(N, tuple(rebuilt(item, change) for item in tree))
+        return cast(N, tuple(transform_tree(item, change) for item in tree))
     if not isinstance(tree, ast.Node):
         return tree
     node = change(tree)
-    return cast(N, replace(node, **{f: rebuilt(getattr(node, f), change) for f in node.__struct_fields__}))
+    return cast(
+        N, replace(node, **{f: transform_tree(getattr(node, f), change) for f in node.__struct_fields__})
+    )

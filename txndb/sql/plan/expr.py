@@ -239,11 +239,11 @@ class Let(Expr, frozen=True):
         return Let(self.type, *children)
 
 
-class Each(Let, frozen=True):
+class CheckElements(Let, frozen=True):
     """The array `value`. `body` is evaluated with each element as its `Operand`, only to raise errors."""
 
     def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return Each(self.type, *children)
+        return CheckElements(self.type, *children)
 
 
 class Operand(Expr, frozen=True):
@@ -262,7 +262,7 @@ class Coalesce(Expr, frozen=True):
         return Coalesce(self.type, children)
 
 
-class Extreme(Expr, frozen=True):
+class MinMax(Expr, frozen=True):
     """GREATEST or LEAST: NULLs are ignored. `less` compares two values of the type."""
 
     args: tuple[Expr, ...]
@@ -485,7 +485,7 @@ def needs_grouping(expr: Expr) -> bool:
     return any(isinstance(node, Aggregate | Grouping) for node in walk(expr))
 
 
-class Places:
+class ExprIndex:
     """An index of a list of expressions, which finds the position of one without comparing it with all."""
 
     def __init__(self, exprs: Iterable[Expr] = ()) -> None:
@@ -538,7 +538,7 @@ def conjuncts(expr: Expr | None) -> list[Expr]:
     return [expr]
 
 
-class Failure(msgspec.Struct, frozen=True):
+class SubqueryFailure(msgspec.Struct, frozen=True):
     """The result of a subquery that has failed. Unlike the error it can go to a scratch file with its row."""
 
     code: str

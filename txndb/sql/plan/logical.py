@@ -39,7 +39,7 @@ class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     """A partitioned table, with its key over the columns of a scan."""
 
     table: TableDesc
-    division: PartitionBounds
+    partition_bounds: PartitionBounds
     key: tuple[Expr, ...]
 
 

@@ -54,7 +54,7 @@ class Bounds(msgspec.Struct, frozen=True):
         return len(self.equal) + (self.in_list is not None)
 
 
-class Search(msgspec.Struct, frozen=True):
+class InvertedSearch(msgspec.Struct, frozen=True):
     """A condition that an inverted index answers: `operator` between its column at `place` and `value`."""
 
     index: IndexDesc
@@ -85,7 +85,7 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """The sum of these expressions limits the rows needed after filtering. Empty means no limit."""
     lock: Lock = Lock.NONE
     wait_policy: str = ""
-    search: Search | None = None
+    search: InvertedSearch | None = None
     """An inverted-index search that finds the candidate rows in place of a full scan."""
     wants_constants: bool = False
     """Another index may be better if lifted literals are constants."""
@@ -96,7 +96,7 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
 
     table: TableDesc
     members: tuple[Physical, ...]
-    member_ids: tuple[int, ...]
+    table_ids: tuple[int, ...]
     pruning: Any = None
 
     def inputs(self) -> tuple[Physical, ...]:
@@ -268,7 +268,7 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
     subplan: Physical
     kind: ApplyKind
     outer: tuple[tuple[Col, int], ...]
-    again: bool = False
+    reruns: bool = False
     """Whether the subplan is volatile, and so runs for each row even if the outer values repeat."""
     first: int | None = None
     """The parameter that receives the value of an init plan, which runs before the input."""

@@ -30,9 +30,9 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
-from txndb.sql.optimizer.routine_bodies import Declared
+from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.parse import ast
-from txndb.sql.routines.compiled import Planned, converter
+from txndb.sql.routines.compiled import PlannedStatement, converter
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import may_run
@@ -53,7 +53,7 @@ NOTICES_MAX: Final = 100_000
 CONTEXT_LINES_MAX: Final = 50
 
 
-class Running(NamedTuple):
+class RunningStatement(NamedTuple):
     """A running statement."""
 
     x: ExecContext
@@ -71,7 +71,7 @@ class CallStack:
     def __init__(self, session: Session) -> None:
         self.session = session
         self.context = session.context
-        self.running: list[Running] = []
+        self.running: list[RunningStatement] = []
         self.view: ReadView | None = None
         """The view that a non-volatile function reads. None means the transaction's current state."""
         self.places: list[Callable[[], str]] = []
@@ -104,15 +104,15 @@ class CallStack:
 
     def catalog(self) -> Catalog:
         """Return the current catalog, with its look-ups tracked."""
-        return self.context.look_into(self.block.bound() or wait(self.block.current_catalog()), self.block)
+        return self.context.use_catalog(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
-    def kept(self, key: object, make: Callable[[BindContext], T]) -> T:
+    def cached(self, key: object, make: Callable[[BindContext], T]) -> T:
         """Return the result of `make`, cached per role until something that it looked up changes. Its look-ups join
         the transaction's read set. Whatever else the result depends on must be in `key`."""
         block, context = self.block, self.context
         while True:
             catalog = block.bound() or wait(block.current_catalog())
-            found = catalog.memo.get(catalog, (key, context.info.rights_key))
+            found = catalog.memo.get(catalog, (key, context.info.privileges_key))
             if found is None:
                 uses: set[LookupKey] = set()
                 outer, recording = context.functions.catalog, catalog.recording(uses)
@@ -126,7 +126,9 @@ class CallStack:
                 finally:
                     context.functions.catalog = outer
                 if found is not None and key is not None:
-                    catalog.memo.put(catalog, (key, context.info.rights_key), found, CacheInputs(recording))
+                    catalog.memo.put(
+                        catalog, (key, context.info.privileges_key), found, CacheInputs(recording)
+                    )
             if found is not None and block.may_use(found[1]) and (not found[2] or block.may_read_catalog()):
                 return cast(T, found[0])
             wait(block.renew())
@@ -136,7 +138,7 @@ class CallStack:
         if self.running:
             self.running[-1].subqueries.clear()
 
-    def convert(self, value: Any, source: SqlType, target: Declared) -> Any:
+    def convert(self, value: Any, source: SqlType, target: DeclaredType) -> Any:
         """Convert a value as an assignment to the target type does."""
         wanted = target.type
         if value is None:
@@ -151,23 +153,25 @@ class CallStack:
             source = type_of_record(value)
         elif wanted == RECORD:
             raise sql_error("42804", "cannot assign non-composite value to a record variable")
-        return self.kept((source, target), lambda st: converter(st, source, target))(value, self.context.env)
+        return self.cached((source, target), lambda st: converter(st, source, target))(
+            value, self.context.env
+        )
 
-    def plan(self, source: Source) -> Planned:
+    def plan(self, source: Source) -> PlannedStatement:
         """Return a statement's plan, ready to run."""
         _, found = wait(self.session.planner.planned(source, self.block))
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
-        return Planned(found, self.context.info)
+        return PlannedStatement(found, self.context.info)
 
-    def is_current(self, planned: Planned) -> bool:
+    def is_current(self, planned: PlannedStatement) -> bool:
         """Return whether a cached plan is still valid."""
         catalog, found = self.block.bound(), planned.found
         return (
             catalog is not None
             and found.inputs.unchanged_in(catalog)
             and planned.search_path == self.context.info.search_path
-            and planned.rights_key == self.context.info.rights_key
+            and planned.privileges_key == self.context.info.privileges_key
             and may_run(found, self.block)
         )
 
@@ -194,11 +198,11 @@ class CallStack:
         if isinstance(node, ast.DeclareCursor):
             wait(session.queries.cursors[node.name].settle())
         if self.block.own_ddl and (after := self.catalog()).descriptors is not before.descriptors:
-            self._must_not_disturb(before, after, result.tag)
+            self._check_not_in_use(before, after, result.tag)
             self.share_catalog()
         return result
 
-    def _must_not_disturb(self, before: Catalog, after: Catalog, what: str) -> None:
+    def _check_not_in_use(self, before: Catalog, after: Catalog, what: str) -> None:
         for running in self.running:
             if running.relations is None:
                 raise FeatureNotSupportedError(f"{what} is not supported in a function that DDL calls")
@@ -240,7 +244,7 @@ class CallStack:
             return
         settings, distrusted = (
             self.context.settings,
-            not self.context.info.authority(catalog).of(owner_id).superuser,
+            not self.context.info.acl_checker(catalog).of(owner_id).superuser,
         )
         before = dict(settings.values), dict(settings.replaced)
         self.steady += distrusted

@@ -16,7 +16,7 @@ from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.executable import Executable
-from txndb.sql.optimizer.routine_bodies import BoundBody, Declared
+from txndb.sql.optimizer.routine_bodies import BoundBody, DeclaredType
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
@@ -27,14 +27,14 @@ Convert = Callable[[Any, Any], Any]
 """A conversion: (value, evaluation context) -> value."""
 
 
-class Planned:
+class PlannedStatement:
     """The plan of a function's statement for one role, search path and shape of its row variables."""
 
-    __slots__ = ("evaluate", "found", "made", "rights_key", "search_path")
+    __slots__ = ("evaluate", "found", "made", "privileges_key", "search_path")
 
     def __init__(self, found: Executable, info: SessionInfo) -> None:
         self.found = found
-        self.search_path, self.rights_key = info.search_path, info.rights_key
+        self.search_path, self.privileges_key = info.search_path, info.privileges_key
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
         """The class of the result rows, or None if there is no result."""
         self.evaluate = _evaluator(found.plan)
@@ -56,11 +56,11 @@ class CompiledRoutine:
     def __init__(self, function: FunctionDesc, body: BoundBody, result: SqlType) -> None:
         self.function = function
         self.body = body
-        self.result = Declared(result, function.result.domain_id)
+        self.result = DeclaredType(result, function.result.domain_id)
         arguments = function.inputs if function.language == "sql" else function.arguments
         self.inputs = [at for at, a in enumerate(arguments) if a.mode in "ibv"]
         self.outputs = [at for at, a in enumerate(function.arguments) if a.mode in "obt"]
-        self.plans: dict[Any, Planned] = {}
+        self.plans: dict[Any, PlannedStatement] = {}
         self._rows: dict[pl.Sql, list[int]] = {}
 
     def rows_in(self, sql: pl.Sql) -> list[int]:
@@ -74,7 +74,7 @@ class CompiledRoutine:
         return found
 
 
-def converter(st: BindContext, source: SqlType, target: Declared) -> Convert:
+def converter(st: BindContext, source: SqlType, target: DeclaredType) -> Convert:
     """Build an assignment conversion. Rows convert by field: missing fields are NULL and extra ones are dropped."""
     value: Expr = Param(source, 0)
     if source.fields and (wanted := fields_of(st.catalog, target.type)):

@@ -19,24 +19,24 @@ from txndb.sql.types.core import INT4, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of
 
 
-async def _all_at_once(rows: list[Any]) -> AsyncIterator[list[Any]]:
+async def _single_batch(rows: list[Any]) -> AsyncIterator[list[Any]]:
     yield rows
 
 
 def open_cursor(frame: Activation, step: pl.Open) -> None:
     """Run OPEN."""
-    nesting = frame.nesting
-    opened, name = nesting.session.queries.cursors, _name(frame, step.slot)
+    call_stack = frame.call_stack
+    opened, name = call_stack.session.queries.cursors, _name(frame, step.slot)
     if name in opened:
         raise sql_error("42P03", f'cursor "{name}" already in use')
     for slot, value in step.arguments:
         frame.assign(pl.Place(slot), *frame.evaluate(value))
     rows, made = frame.rows(step.query)
     if name is None:
-        nesting.cursors_named += 1
-        name = frame.values[step.slot] = f"<unnamed portal {nesting.cursors_named}>"
+        call_stack.cursors_named += 1
+        name = frame.values[step.slot] = f"<unnamed portal {call_stack.cursors_named}>"
     columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
-    opened[name] = Cursor(nesting.block, _all_at_once(rows), columns, scroll=step.scroll)
+    opened[name] = Cursor(call_stack.block, _single_batch(rows), columns, scroll=step.scroll)
     wait(opened[name].settle())
 
 
@@ -53,7 +53,7 @@ def cursor_of(frame: Activation, slot: int) -> Cursor:
     name = _name(frame, slot)
     if name is None:
         raise sql_error("22004", f'cursor variable "{frame.variable(slot).name}" is null')
-    found = cursors.find(frame.nesting.session.queries.cursors, name)
+    found = cursors.find(frame.call_stack.session.queries.cursors, name)
     if getattr(found.stream, "ag_running", False):  # its own query has called this function
         raise sql_error("55000", f'portal "{name}" cannot be run')
     return found
@@ -79,4 +79,4 @@ def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
 def close_cursor(frame: Activation, slot: int) -> None:
     """Run CLOSE."""
     cursor_of(frame, slot)
-    wait(cursors.close(frame.nesting.session.queries.cursors, frame.values[slot]))
+    wait(cursors.close(frame.call_stack.session.queries.cursors, frame.values[slot]))

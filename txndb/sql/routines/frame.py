@@ -13,12 +13,12 @@ from txndb.sql.binder.fields import with_field
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
 from txndb.sql.catalog.rowtypes import fields_of, use_type
-from txndb.sql.optimizer.routine_bodies import Declared, declared_fields
+from txndb.sql.optimizer.routine_bodies import DeclaredType, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.routines.call_stack import CallStack
-from txndb.sql.routines.compiled import CompiledRoutine, Planned
+from txndb.sql.routines.compiled import CompiledRoutine, PlannedStatement
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types import format_text
@@ -26,7 +26,7 @@ from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
 
 
-class Answer(NamedTuple):
+class StatementOutcome(NamedTuple):
     """A statement's result. `made` is the class of its rows, or None if it returns none."""
 
     affected: int
@@ -37,13 +37,13 @@ class Answer(NamedTuple):
 class Activation:
     """The frame of one call. `may_commit` means that only CALL and DO separate it from a client in autocommit."""
 
-    def __init__(self, nesting: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
-        self.nesting = nesting
+    def __init__(self, call_stack: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
+        self.call_stack = call_stack
         self.program = program
         self.may_commit = may_commit
         self.declared = program.body.declared
         self.values: list[Any] = [None] * len(self.declared)
-        self.env = nesting.context.env
+        self.env = call_stack.context.env
 
     # --- plans
 
@@ -53,7 +53,7 @@ class Activation:
         if value is None or declared.kind != "record":
             return declared
         actual = type_of_record(value)
-        return declared if fields_of(self.nesting.catalog(), declared) == actual.fields else actual
+        return declared if fields_of(self.call_stack.catalog(), declared) == actual.fields else actual
 
     def _source(self, sql: pl.Sql) -> Source:
         source = Source(sql.text, node=sql.node)
@@ -61,13 +61,13 @@ class Activation:
         source.variables = replace(self.program.body.given, slots=sql.slots)
         return source
 
-    def planned(self, sql: pl.Sql) -> Planned:
+    def planned(self, sql: pl.Sql) -> PlannedStatement:
         """The plan of one of the function's statements."""
         rows = self.program.rows_in(sql)
         key = (sql, *[type(self.values[slot]) for slot in rows]) if rows else sql
         found = self.program.plans.get(key)
-        if found is None or not self.nesting.is_current(found):
-            found = self.program.plans[key] = self.nesting.plan(self._source(sql))
+        if found is None or not self.call_stack.is_current(found):
+            found = self.program.plans[key] = self.call_stack.plan(self._source(sql))
         return found
 
     # --- expressions
@@ -91,7 +91,7 @@ class Activation:
     def value(self, sql: pl.Sql, wanted: SqlType) -> Any:
         """Evaluate an expression and convert it to the wanted type."""
         value, type_ = self.evaluate(sql)
-        return value if type_ is wanted else self.nesting.convert(value, type_, Declared(wanted))
+        return value if type_ is wanted else self.call_stack.convert(value, type_, DeclaredType(wanted))
 
     def text(self, sql: pl.Sql) -> str | None:
         """Evaluate an expression and format it as text."""
@@ -100,7 +100,7 @@ class Activation:
 
     # --- statements
 
-    def query(self, sql: pl.Sql | pl.Dynamic, wanted: int = 0) -> Answer:
+    def query(self, sql: pl.Sql | pl.Dynamic, wanted: int = 0) -> StatementOutcome:
         """Run a statement. A query may stop after the first `wanted` rows."""
         if isinstance(sql, pl.Dynamic):
             return self._dynamic(sql)
@@ -117,33 +117,33 @@ class Activation:
 
     def _must_be_volatile(self, what: str) -> None:
         """Raise unless this function and its callers are volatile. Otherwise their statement relies on no writes."""
-        if self.nesting.steady:
+        if self.call_stack.steady:
             raise FeatureNotSupportedError(f"{what} is not allowed in a non-volatile function")
 
-    def _run(self, planned: Planned, values: Sequence[Any], wanted: int) -> Answer:
+    def _run(self, planned: PlannedStatement, values: Sequence[Any], wanted: int) -> StatementOutcome:
         found = planned.found
         if planned.evaluate is not None:
-            return Answer(1, [planned.evaluate((), values, self.env)], planned.made)
+            return StatementOutcome(1, [planned.evaluate((), values, self.env)], planned.made)
         if found.locks:
             self._must_be_volatile(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
-        return Answer(*self.nesting.run(found, values, wanted), planned.made)
+        return StatementOutcome(*self.call_stack.run(found, values, wanted), planned.made)
 
-    def _utility(self, source: Source, values: Sequence[Any]) -> Answer:
+    def _utility(self, source: Source, values: Sequence[Any]) -> StatementOutcome:
         if (
             not isinstance(source.node, ast.SetParameter | ast.ShowParameter)
             or self.program.function.volatility != "v"
         ):
             self._must_be_volatile(source.text.split()[0].upper())
-        result = self.nesting.utility(source, values)
+        result = self.call_stack.utility(source, values)
         count = result.tag.rpartition(" ")[2]
         made = (
             None
             if result.columns is None
             else class_of([(c.name, type_by_oid(c.type_oid)) for c in result.columns])
         )
-        return Answer(int(count) if count.isdigit() else len(result.rows), result.rows, made)
+        return StatementOutcome(int(count) if count.isdigit() else len(result.rows), result.rows, made)
 
-    def _dynamic(self, sql: pl.Dynamic) -> Answer:
+    def _dynamic(self, sql: pl.Dynamic) -> StatementOutcome:
         """Run EXECUTE. Of the function's variables, it sees only the transition tables."""
         text = self.text(sql.text)
         if text is None:
@@ -156,8 +156,8 @@ class Activation:
                 given.append((self.values[slot], self.declared[slot].type))
         values = [value for value, _ in given]
         types = tuple(type_of_record(v) if t == RECORD and v is not None else t for v, t in given)
-        answer = Answer(0, [], None)
-        for node in self.nesting.context.services.parsed(text):
+        answer = StatementOutcome(0, [], None)
+        for node in self.call_stack.context.services.parsed(text):
             source = Source(text[node.pos - 1 : node.end], node=node)
             source.param_types, source.kinds = types, ("dynamic", *types)
             if (
@@ -169,7 +169,7 @@ class Activation:
                     slots, len(sql.using)
                 )  # other statements share the node's plan cache
             if isinstance(node, PLANNED):
-                answer = self._run(self.nesting.plan(source), values, 0)
+                answer = self._run(self.call_stack.plan(source), values, 0)
             else:
                 answer = self._utility(source, values)
         return answer
@@ -191,7 +191,7 @@ class Activation:
                 f'null value cannot be assigned to variable "{self.variable(slot).name}" declared NOT NULL'
             )
             raise sql_error("22004", message)
-        self.values[slot] = self.nesting.convert(value, type_, self.declared[slot])
+        self.values[slot] = self.call_stack.convert(value, type_, self.declared[slot])
 
     def _assign_field(self, place: pl.Place, value: Any, type_: SqlType) -> None:
         row, rows, name = (
@@ -202,7 +202,7 @@ class Activation:
         if row is None and rows == RECORD:
             raise not_assigned(name)
 
-        def find(st: BindContext) -> tuple[type[Record], int, Declared]:
+        def find(st: BindContext) -> tuple[type[Record], int, DeclaredType]:
             use_type(st.catalog, rows.oid)
             now = self._type_now(place.slot)
             made = class_of(fields_of(st.catalog, now))
@@ -211,8 +211,8 @@ class Activation:
             at = made.names.index(place.field)
             return made, at, declared_fields(st.catalog, now)[at]
 
-        made, at, declared = self.nesting.kept((rows, type(row), place.field), find)
-        self.values[place.slot] = with_field(made, at, row, self.nesting.convert(value, type_, declared))
+        made, at, declared = self.call_stack.cached((rows, type(row), place.field), find)
+        self.values[place.slot] = with_field(made, at, row, self.call_stack.convert(value, type_, declared))
 
     def assign_row(self, places: Sequence[pl.Place], row: Sequence[Any] | None, made: type[Record]) -> None:
         """Assign for INTO: a row variable takes all columns, and others one each. A missing row assigns NULLs."""
@@ -235,7 +235,9 @@ class Activation:
         """Raise 42804 unless rows of these types match the function's result type."""
         result = self.program.result.type
         wanted = (
-            [t for _, t in fields_of(self.nesting.catalog(), result)] if result.kind == "record" else [result]
+            [t for _, t in fields_of(self.call_stack.catalog(), result)]
+            if result.kind == "record"
+            else [result]
         )
         if result != RECORD and [t.oid for t in types] != [t.oid for t in wanted]:
             detail = f"It has ({', '.join(map(str, types))}), not ({', '.join(map(str, wanted))})."
@@ -243,17 +245,17 @@ class Activation:
 
     def must_have_width(self, count: int) -> None:
         """Raise 42804 unless the function's result rows have `count` fields."""
-        if len(fields_of(self.nesting.catalog(), self.program.result.type)) not in (0, count):
+        if len(fields_of(self.call_stack.catalog(), self.program.result.type)) not in (0, count):
             raise sql_error("42804", "function return row and query-specified return row do not match")
 
     def result(self, value: Any, type_: SqlType) -> Any:
         """Convert a value to the function's result type."""
-        row = self.nesting.convert(value, type_, self.program.result)
+        row = self.call_stack.convert(value, type_, self.program.result)
         outputs = self.program.function.outputs
         if row is not None and len(outputs) > 1:
             for output, field, field_type in zip(outputs, row, field_types(row), strict=True):
                 if output.domain_id:
-                    self.nesting.convert(field, field_type, Declared(field_type, output.domain_id))
+                    self.call_stack.convert(field, field_type, DeclaredType(field_type, output.domain_id))
         return row
 
 
@@ -268,11 +270,11 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:
         frame.query(statements[-1], 0 if function.returns_set else 1) if statements else (0, [], None)
     )
     types = None if made is None else made.types
-    whole = frame.nesting.kept((made, result), lambda st: gives_whole_result(st.catalog, types, result))
+    whole = frame.call_stack.cached((made, result), lambda st: gives_whole_result(st.catalog, types, result))
     assert made is not None
     values = []
     for row in rows if function.returns_set else rows[:1]:
-        frame.nesting.step()
+        frame.call_stack.step()
         if whole and made.types[0].oid == RECORD.oid and result.kind == "record" and row[0] is not None:
             frame.must_have_width(len(row[0]))
         values.append((frame.result(row[0], made.types[0]) if whole else frame.result(made(row), RECORD),))

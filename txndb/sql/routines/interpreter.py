@@ -55,7 +55,7 @@ class Interpreter:
 
     def __init__(self, frame: Activation, routine: pl.Routine) -> None:
         self.frame = frame
-        self._nesting = frame.nesting
+        self._call_stack = frame.call_stack
         self._function = frame.program.function
         self._routine = routine
         self._at: pl.Step = routine.block
@@ -67,7 +67,9 @@ class Interpreter:
         """Return this call's line for an error's context."""
         function = self._function
         name = (
-            signature_of(self._nesting.context.functions.catalog, function) if function.id else function.name
+            signature_of(self._call_stack.context.functions.catalog, function)
+            if function.id
+            else function.name
         )
         return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
 
@@ -86,7 +88,7 @@ class Interpreter:
         return ""
 
     def _steps(self, steps: pl.Steps) -> Leaving:
-        self._nesting.step(len(steps) + 1)
+        self._call_stack.step(len(steps) + 1)
         for step in steps:
             self._at = step
             leaving = _HANDLERS[type(step)](self, step)
@@ -113,12 +115,12 @@ class Interpreter:
         )
 
     def _guarded(self, block: pl.Block) -> Leaving:
-        outcome = self._nesting.attempt(
+        outcome = self._call_stack.attempt(
             partial(self._steps, block.body), lambda e: _handler(block, e) is not None
         )
         if not isinstance(outcome, TxndbError):
             return outcome
-        outcome.context = outcome.context or self._nesting.backtrace()
+        outcome.context = outcome.context or self._call_stack.backtrace()
         self.frame.values[block.sqlstate : block.sqlstate + 2] = outcome.code, outcome.message
         outer, self._handled = self._handled, outcome
         try:
@@ -196,13 +198,13 @@ class Interpreter:
             self._returned = [(self._result(step.value),)]
         return step
 
-    def _give(self, value: Any) -> None:
+    def _add_result_row(self, value: Any) -> None:
         if len(self._returned) >= ROWS_HELD_MAX:
             raise LimitError(f"a function may return at most {ROWS_HELD_MAX} rows")
         self._returned.append((value,))
 
     def _return_next(self, step: pl.ReturnNext) -> None:
-        self._give(
+        self._add_result_row(
             self._result(step.value) if step.value else self._outputs() if self.frame.program.outputs else ""
         )
 
@@ -212,8 +214,10 @@ class Interpreter:
         frame.must_fit(made.types, "structure of query does not match function result type")
         of_rows = frame.program.result.type.kind == "record"
         for row in rows:
-            self._nesting.step()
-            self._give(frame.result(made(row), RECORD) if of_rows else frame.result(row[0], made.types[0]))
+            self._call_stack.step()
+            self._add_result_row(
+                frame.result(made(row), RECORD) if of_rows else frame.result(row[0], made.types[0])
+            )
         self._counted(len(rows))
 
     # --- SQL
@@ -282,12 +286,12 @@ class Interpreter:
         return place
 
     def _may_commit(self) -> bool:
-        return self.frame.may_commit and not self._nesting.block.savepoints
+        return self.frame.may_commit and not self._call_stack.block.savepoints
 
     def _end_transaction(self, step: pl.EndTransaction) -> None:
         if not self._may_commit():
             raise sql_error("2D000", "invalid transaction termination")
-        self._nesting.next_transaction(commit=step.commits)
+        self._call_stack.next_transaction(commit=step.commits)
 
     def _fetch(self, step: pl.Fetch) -> None:
         self._counted(fetch_rows(self.frame, step))
@@ -312,10 +316,10 @@ class Interpreter:
         error = sql_error(codes_of(condition)[0], given.pop("message", condition), position=0, **given)
         if step.level == "EXCEPTION":
             raise error
-        self._nesting.notice(step.level, error)
+        self._call_stack.notice(step.level, error)
 
     def _assert(self, step: pl.Assert) -> None:
-        if self._nesting.context.settings.values.get("plpgsql.check_asserts") != "off" and not self._holds(
+        if self._call_stack.context.settings.values.get("plpgsql.check_asserts") != "off" and not self._holds(
             step.condition
         ):
             message = None if step.message is None else self.frame.text(step.message)
@@ -332,7 +336,9 @@ class Interpreter:
             if item == "row_count":
                 self.frame.assign(place, self._row_count, INT8)
             else:
-                text = self._nesting.backtrace() if item == "pg_context" else getattr(error, _STACKED[item])
+                text = (
+                    self._call_stack.backtrace() if item == "pg_context" else getattr(error, _STACKED[item])
+                )
                 self.frame.assign(place, text, TEXT)
 
 

@@ -58,14 +58,14 @@ def _rows(
 def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Generator[None, None, None]:
     open_cursor(frame, over)
     cursor = cursor_of(frame, over.slot)
-    frame.nesting.looped.append(cursor)
+    frame.call_stack.looped.append(cursor)
     try:
         while rows := wait(cursor.fetch(ast.FetchCursor(""))):
             frame.assign_row(places, rows[0], row_class(cursor))
             yield
     finally:
-        frame.nesting.looped.remove(cursor)
-        frame.nesting.session.queries.cursors.pop(frame.values[over.slot], None)
+        frame.call_stack.looped.remove(cursor)
+        frame.call_stack.session.queries.cursors.pop(frame.values[over.slot], None)
 
 
 def _elements(

@@ -23,14 +23,14 @@ from txndb.sql.executor.codegen import Codegen, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import Apply
-from txndb.sql.executor.routine_runtime import Firing
+from txndb.sql.executor.routine_runtime import TriggerEvent
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.optimizer.physical_planner import choose, compact
 from txndb.sql.optimizer.planner import rewrite
-from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, located_in, must_know_language
+from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
 from txndb.sql.parse.routinetree import Do
 from txndb.sql.plan.expr import OUTER_PARAM, columns_of
-from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, Running
+from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
@@ -49,7 +49,7 @@ class Routines:
     """One session's."""
 
     def __init__(self, session: Session) -> None:
-        self.nesting = CallStack(session)
+        self.call_stack = CallStack(session)
         self.watchers: list[StatementSnapshot] = []
         """Who has to hear of rows that are written."""
         self._session = session
@@ -64,25 +64,25 @@ class Routines:
         work: Callable[[], Coroutine[Any, Any, T]],
         relations: Collection[int] | None = (),
     ) -> T:
-        """Run a statement, or a part of one, that may call functions. `relations`: see `Running`."""
-        nesting, transactions = self.nesting, self._session.transactions
-        outer = nesting.block if nesting.running else None  # a cursor WITH HOLD has another
-        block = nesting.block = self._context.info.running = x.work.block
+        """Run a statement, or a part of one, that may call functions. `relations`: see `RunningStatement`."""
+        call_stack, transactions = self.call_stack, self._session.transactions
+        outer = call_stack.block if call_stack.running else None  # a cursor WITH HOLD has another
+        block = call_stack.block = self._context.info.running = x.work.block
         alone = transactions.current is None and block.txn is not None
         if alone:  # to its functions a statement's own transaction is one like any other
             transactions.current = block
-        view, nesting.view = nesting.view, x.view
+        view, call_stack.view = call_stack.view, x.view
         x.work.watchers = self.watchers
-        nesting.running.append(Running(x, relations, {}))
+        call_stack.running.append(RunningStatement(x, relations, {}))
         try:
             return await bridged(work())
         finally:
-            nesting.running.pop()
+            call_stack.running.pop()
             if outer is not None:
-                nesting.block = self._context.info.running = outer
-            nesting.view = view
+                call_stack.block = self._context.info.running = outer
+            call_stack.view = view
             if alone:
-                transactions.put_aside()
+                transactions.detach_autocommit()
 
     def subquery(self, query: InlineQuery, params: Sequence[Any], outer: tuple[Any, ...]) -> Any:
         """The value of a subquery in the midst of an expression."""
@@ -93,18 +93,18 @@ class Routines:
             recording = x.catalog.recording(set())
             rows = Builder(recording, count).root(plan)
             slots = [count + at - OUTER_PARAM for at in query.outer]
-            query.operator = Apply(rows, rows, query.kind, None, slots, plan.width, forms=False, again=False)
+            query.operator = Apply(rows, rows, query.kind, None, slots, plan.width, forms=False, reruns=False)
             query.inputs = CacheInputs(recording)
         key = (query, repr(params[count:]))
         if outer or key not in known:
-            self.nesting.step(STEPS_OF_SQL)
+            self.call_stack.step(STEPS_OF_SQL)
             known[key] = wait(query.operator.run_once(x.with_params(params), outer))
         return known[key]
 
-    def _running(self) -> Running:
-        if not self.nesting.running or not is_bridged():
+    def _running(self) -> RunningStatement:
+        if not self.call_stack.running or not is_bridged():
             raise FeatureNotSupportedError("functions that users made cannot be called here")
-        return self.nesting.running[-1]
+        return self.call_stack.running[-1]
 
     # --- functions and procedures
 
@@ -117,19 +117,19 @@ class Routines:
             return CompiledRoutine(function, body, call.result)
 
         info = self._context.info
-        return self.nesting.kept((call, trigger and trigger.id, info.search_path), make)
+        return self.call_stack.cached((call, trigger and trigger.id, info.search_path), make)
 
     def call(
         self,
         call: RoutineCall,
         values: Sequence[Any],
-        firing: Firing | None = None,
+        firing: TriggerEvent | None = None,
         *,
         may_commit: bool = False,
     ) -> Any:
         """A function's result for the values of its inputs."""
         self._running()
-        function = self.nesting.kept(
+        function = self.call_stack.cached(
             ("function", call.function_id), lambda st: _function(st, call.function_id)
         )
         if firing is None and function.result.type_oid == TRIGGER.oid:
@@ -146,14 +146,14 @@ class Routines:
         function: FunctionDesc,
         call: RoutineCall,
         values: Sequence[Any],
-        firing: Firing | None,
+        firing: TriggerEvent | None,
         may_commit: bool,
     ) -> Any:
         settings = function.settings
-        with self.nesting.settings(settings) if settings else nullcontext():
+        with self.call_stack.settings(settings) if settings else nullcontext():
             program = self._program(call, firing and firing.trigger)
             may_commit = may_commit and not settings
-            frame = Activation(self.nesting, program, may_commit=may_commit)
+            frame = Activation(self.call_stack, program, may_commit=may_commit)
             if firing is not None:
                 frame.values[1 : 1 + len(values)] = values
             else:
@@ -162,42 +162,42 @@ class Routines:
             return self._run(frame)
 
     def _run(self, frame: Activation) -> Any:
-        nesting, function, code = self.nesting, frame.program.function, frame.program.body.code
-        if len(nesting.places) >= DEPTH_MAX:
+        call_stack, function, code = self.call_stack, frame.program.function, frame.program.body.code
+        if len(call_stack.places) >= DEPTH_MAX:
             raise sql_error("54001", "stack depth limit exceeded")
-        nesting.step()
+        call_stack.step()
         if isinstance(code, list):
             work = partial(run_sql_function, frame, code)
-            nesting.places.append(lambda: f'SQL function "{function.name}"')
+            call_stack.places.append(lambda: f'SQL function "{function.name}"')
         else:
             interpreter = Interpreter(frame, code)
             work = partial(interpreter.run)
-            nesting.places.append(interpreter.where)
-        view, steady = nesting.view, function.volatility != "v"
-        nesting.steady += steady
+            call_stack.places.append(interpreter.where)
+        view, steady = call_stack.view, function.volatility != "v"
+        call_stack.steady += steady
         if not steady:
-            nesting.view = None
+            call_stack.view = None
         try:
-            return work() if len(nesting.places) % CALLS_A_STACK else on_new_stack(work)
+            return work() if len(call_stack.places) % CALLS_A_STACK else on_new_stack(work)
         except RecursionError:
             raise sql_error("54001", "stack depth limit exceeded") from None
         except TxndbError as error:
             error.position, error.row = 0, None  # of a statement that the client has not sent
-            error.context = error.context or nesting.backtrace()
+            error.context = error.context or call_stack.backtrace()
             raise
         finally:
-            nesting.places.pop()
-            nesting.steady -= steady
-            nesting.view = view
+            call_stack.places.pop()
+            call_stack.steady -= steady
+            call_stack.view = view
 
     def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any:
         """CALL, whose plan gives the arguments; the row of the outputs."""
-        _, (arguments,) = self.nesting.run(found, params)
+        _, (arguments,) = self.call_stack.run(found, params)
         return self.call(found.plan.procedure, arguments, may_commit=may_commit)
 
     def do(self, node: Do, *, may_commit: bool) -> None:
         """DO."""
-        must_know_language(node.language)
+        check_language(node.language)
         if node.language != "plpgsql":
             raise FeatureNotSupportedError(
                 f'language "{node.language}" does not support inline code execution'
@@ -207,8 +207,8 @@ class Routines:
             0, 0, 0, "inline_code_block", (), result, language="plpgsql", body=node.body.text
         )
         with located_in(node.body):
-            body = self.nesting.kept(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))
-        self._run(Activation(self.nesting, CompiledRoutine(function, body, VOID), may_commit=may_commit))
+            body = self.call_stack.cached(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))
+        self._run(Activation(self.call_stack, CompiledRoutine(function, body, VOID), may_commit=may_commit))
 
     # --- triggers
 
@@ -216,10 +216,10 @@ class Routines:
         """Whether only the triggers for replicas fire."""
         return self._context.settings.get("session_replication_role") == "replica"
 
-    def fire(self, firing: Firing) -> Any:
+    def fire(self, firing: TriggerEvent) -> Any:
         """Call a trigger's function; the row that it returns."""
         trigger, table = firing.trigger, firing.table
-        call, constants = self.nesting.kept(
+        call, constants = self.call_stack.cached(
             ("trigger", trigger.id), lambda st: _of_trigger(st, trigger, table)
         )
         level = "ROW" if trigger.for_each_row else "STATEMENT"
@@ -231,7 +231,7 @@ class Routines:
         finally:
             self.trigger_depth -= 1
 
-    def holds(self, firing: Firing) -> bool:
+    def holds(self, firing: TriggerEvent) -> bool:
         """A trigger's WHEN."""
 
         def make(st: BindContext) -> Callable[[Any, Sequence[Any], Any], bool]:
@@ -240,7 +240,7 @@ class Routines:
             condition = bind_when(st, firing.table, restore(st.catalog, firing.trigger.when, firing.table))
             return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
 
-        test = self.nesting.kept(("when", firing.trigger.id), make)
+        test = self.call_stack.cached(("when", firing.trigger.id), make)
         new, old = firing.new or firing.old or (), firing.old or firing.new or ()
         return test((*new, *old), (), self._context.env)
 

@@ -18,7 +18,7 @@ from txndb.errors import (
     sql_error,
 )
 from txndb.ids import Timestamp
-from txndb.sql.catalog.acl.historical import with_rights_of
+from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
@@ -49,8 +49,8 @@ class SavepointMark:
         "locks",
         "mark",
         "name",
+        "pending_notifies",
         "settings",
-        "wishes",
         "writes_refused",
     )
 
@@ -70,7 +70,7 @@ class SavepointMark:
         self.audited = block.audited
         self.garbage = len(block.garbage)
         self.deferred = block.deferred.mark()
-        self.wishes = len(block.wishes) if block.wishes is not None else 0
+        self.pending_notifies = len(block.pending_notifies) if block.pending_notifies is not None else 0
         self.writes_refused = block.writes_refused
         self.settings = dict(settings)
         self.local_settings = dict(local_settings)
@@ -86,6 +86,7 @@ class Block:
     """
 
     __slots__ = (
+        "advisory_lease",
         "audited",
         "base",
         "catalog",
@@ -100,6 +101,7 @@ class Block:
         "locks",
         "must_be_newest",
         "own_ddl",
+        "pending_notifies",
         "reads_committed",
         "releasing",
         "savepoints",
@@ -107,12 +109,10 @@ class Block:
         "services",
         "snapshot",
         "start_settings",
-        "tenure",
         "time_us",
         "txn",
         "uses_sequences",
         "view",
-        "wishes",
         "writes_refused",
     )
 
@@ -153,12 +153,12 @@ class Block:
         self.start_settings = dict(settings) if settings is not None else {}
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
-        self.wishes: PendingNotifies | None = None
+        self.pending_notifies: PendingNotifies | None = None
         """Pending LISTEN, UNLISTEN and NOTIFY actions."""
         self.locks: EndsWithTransaction | None = None
         """Transaction-level advisory locks."""
         self.releasing: Awaitable[Any] | None = None
-        self.tenure: SessionLease | None = None
+        self.advisory_lease: SessionLease | None = None
         """The lease under which the session holds advisory locks."""
         self.uses_sequences = False
         """Whether it has called nextval() or setval(). Their counters are not read at its snapshot."""
@@ -235,7 +235,7 @@ class Block:
             if past:
                 lease = await leases.acquire_at(self.view)
                 with reading(self.services, None) as today:
-                    lease.catalog = with_rights_of(await today.tracking_catalog(), lease.catalog)
+                    lease.catalog = with_privileges_of(await today.tracking_catalog(), lease.catalog)
             else:
                 held = leases.cached(age)
                 lease = held if held is not None else await self._unlocked(leases.acquire(age, self.view))
@@ -362,7 +362,7 @@ class Block:
                 "the transaction outlived its catalog lease", hint="Replay the whole transaction."
             )
 
-    async def true_error(self, error: TxndbError) -> TxndbError:
+    async def error_to_report(self, error: TxndbError) -> TxndbError:
         """Return the error to report for `error`, which may stem from an inconsistent view (rule K4). This is
         `RetryError` if a lock or the catalog lease was lost, and `UnavailableError` if that cannot be determined."""
         if isinstance(error, TELLS_NOTHING) or self.dead or self.failed:
@@ -397,14 +397,18 @@ class Block:
         try:
             if self.txn is not None:
                 if self.lease is not None:
-                    within = self.lease if self.tenure is None else CommitDeadline(self.lease, self.tenure)
+                    within = (
+                        self.lease
+                        if self.advisory_lease is None
+                        else CommitDeadline(self.lease, self.advisory_lease)
+                    )
                     self.txn.commit_within(within)
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None
                     self.lease.changes = write_set(self.base, self.catalog)
                     await self.services.leases.revoke(self.txn, self.lease)
-                    if self.tenure is not None:
-                        self.txn.commit_within(self.tenure)
+                    if self.advisory_lease is not None:
+                        self.txn.commit_within(self.advisory_lease)
                 await self.txn.commit()
         except OutcomeUnknownError:
             for line in self.audited:
@@ -420,17 +424,17 @@ class Block:
             self.release()
         for line in self.audited:
             self.services.statements.log(line)
-        self.grant_wishes()
+        self.apply_notifies()
 
-    def grant_wishes(self) -> None:
+    def apply_notifies(self) -> None:
         """Apply LISTEN and NOTIFY after the commit, or after a query that needs none."""
-        wishes, self.wishes = self.wishes, None
-        if wishes is not None:
-            wishes.grant()
+        pending_notifies, self.pending_notifies = self.pending_notifies, None
+        if pending_notifies is not None:
+            pending_notifies.grant()
 
     async def rollback(self) -> None:
         """Roll back the transaction and release its locks and lease."""
-        self.wishes = None
+        self.pending_notifies = None
         try:
             if self.txn is not None:
                 await self.txn.rollback()
@@ -478,8 +482,8 @@ class Block:
         self.audited = found.audited
         del self.garbage[found.garbage :]
         self.deferred.back_to(found.deferred)
-        if self.wishes is not None:
-            self.wishes.back_to(found.wishes)
+        if self.pending_notifies is not None:
+            self.pending_notifies.back_to(found.pending_notifies)
         self.writes_refused = found.writes_refused
         self.failed = False
         return found

@@ -28,7 +28,7 @@ from txndb.sql.session.identity import Identity
 from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
-from txndb.sql.session.timeouts import Waits
+from txndb.sql.session.timeouts import Timeouts
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.zones import session_zone
 
@@ -61,7 +61,7 @@ class SessionContext:
         self.parameters: dict[str, str] = {}
         """The parameters that are reported to the client, by display name."""
         self.notices: list[Notice] = []
-        self.waits = Waits(settings)
+        self.waits = Timeouts(settings)
         self.reads_only = False
         """Whether transactions are read-only by default."""
         self.isolation = ""
@@ -69,7 +69,7 @@ class SessionContext:
         self._tracking = self.functions.catalog
         self.take_settings()
 
-    def look_into(self, catalog: Catalog, block: Block) -> Catalog:
+    def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
         """Point functions at `catalog`, and track their look-ups in the read set of `block` (D9)."""
         lease, tracking = block.lease, self._tracking
         noted = lease.noted if lease is not None else None
@@ -83,9 +83,9 @@ class SessionContext:
 
     @asynccontextmanager
     async def looking(self, block: Block | None) -> AsyncIterator[Catalog]:
-        """Call `look_into` with the newest catalog, without starting the transaction."""
+        """Call `use_catalog` with the newest catalog, without starting the transaction."""
         with reading(self.services, block if block is not None and block.started else None) as used:
-            yield self.look_into(await used.tracking_catalog(), used)
+            yield self.use_catalog(await used.tracking_catalog(), used)
 
     def take_settings(self) -> None:
         """Refresh the values that are derived from settings."""
@@ -95,7 +95,7 @@ class SessionContext:
         self.identity.take_settings()
         self.parameters["session_authorization"] = self.identity.session_user.name
         self.parameters["is_superuser"] = "on" if self.identity.outer_user.superuser else "off"
-        self.waits = Waits(settings)
+        self.waits = Timeouts(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
         self.env.zone = session_zone(settings.get("TimeZone"))
@@ -110,7 +110,7 @@ class SessionContext:
         """Build the execution context for a statement in `block`."""
         env = self.env
         self.info.running = block
-        if env.routines is not None and routines_of(env).nesting.places:
+        if env.routines is not None and routines_of(env).call_stack.places:
             return self._of_function(block, catalog, params)
         if self.locks.taken_by_statement:
             self.locks.taken_by_statement.clear()
@@ -121,7 +121,7 @@ class SessionContext:
             or lease is None
             or tracking.noted is not lease.noted
         ):
-            tracking = self.look_into(catalog, block)
+            tracking = self.use_catalog(catalog, block)
         env.statement_time_us = now = self.services.wall_us() - EPOCH_2000_US
         if block.txn is not None:
             env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
@@ -137,7 +137,7 @@ class SessionContext:
         """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""
         if block.txn is not None:
             self.env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
-        x = self._new(block, self.look_into(catalog, block), params)
+        x = self._new(block, self.use_catalog(catalog, block), params)
         x.work.watchers = routines_of(self.env).watchers
         return x
 

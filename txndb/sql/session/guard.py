@@ -101,7 +101,7 @@ class Guard:
     def idle_timeout(self) -> Bound | None:
         """Return how long the session may stay idle, and the timeout error."""
         waits = self._context.waits
-        if not waits.bounds_silence:
+        if not waits.has_idle_timeout:
             return None
         return waits.idle(self._transactions.current is not None, self._transaction_s())
 
@@ -123,7 +123,7 @@ class Guard:
         else:
             self.interrupt(error)
 
-    def hold_off(self) -> None:
+    def defer_interrupts(self) -> None:
         """Protect the rest of the running statement from interruption, because it has already taken effect."""
         self._task = None
 
@@ -137,9 +137,9 @@ class Guard:
         if self._task is not None and self._cancelled is None:
             self._cancelled = error
             self._pressed = False
-            self._press(self._task, error)
+            self._cancel_repeatedly(self._task, error)
 
-    def _press(self, task: asyncio.Task[Any], error: TxndbError) -> None:
+    def _cancel_repeatedly(self, task: asyncio.Task[Any], error: TxndbError) -> None:
         """Cancel the statement's task repeatedly until it ends. A commit in flight, its own or a separate one, defers
         the cancellation (M7); if that commit fails, the statement would otherwise be retried."""
         if self._task is not task or self._cancelled is not error:
@@ -147,4 +147,4 @@ class Guard:
         if not self._transactions.is_sealed and task.cancelling() <= self._cancels:
             self._pressed = True
             task.cancel()
-        task.get_loop().call_later(CANCEL_AGAIN_S, self._press, task, error)
+        task.get_loop().call_later(CANCEL_AGAIN_S, self._cancel_repeatedly, task, error)

@@ -33,7 +33,7 @@ class Identity:
     def permit(self, key: str, value: str | None) -> None:
         """Raise 42501 unless the session may set a parameter in `settings.GUARDED` to this value."""
         catalog = self._functions.catalog
-        may = self._functions.info.authority(catalog)
+        may = self._functions.info.acl_checker(catalog)
         if key not in (ROLE, AUTHORIZATION):
             if not may.superuser:
                 raise sql_error("42501", f'permission denied to set parameter "{key}"')
@@ -57,12 +57,12 @@ class Identity:
         self.outer_user = self._permitted.get((ROLE, get(ROLE)), self.session_user)
         self._path = [part.strip().strip('"') for part in get("search_path").split(",")]
         self._functions.info.row_security = get("row_security") == "on"
-        self._tell()
+        self._publish()
 
-    def _tell(self) -> None:
+    def _publish(self) -> None:
         info, user = self._functions.info, self._acting or self.outer_user
         info.user, info.role_id, info.session_role_id = user.name, user.id, self.session_user.id
-        info.rights_key = f"{user.id} {info.session_role_id} {info.row_security}"
+        info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security}"
         info.search_along(tuple(user.name if part == "$user" else part for part in self._path if part))
 
     @contextmanager
@@ -70,16 +70,16 @@ class Identity:
         """Switch the current user temporarily, to the owner of a function or of a table under maintenance."""
         role = (catalog or self._functions.catalog).role_or_database(role_id)
         outer, self._acting = self._acting, role if isinstance(role, RoleDesc) else plain_role(role_id, "")
-        self._tell()
+        self._publish()
         try:
             yield
         finally:
             self._acting = outer
-            self._tell()
+            self._publish()
 
     def withhold(self, error: TxndbError) -> None:
         """Remove an error's detail if it shows data that the current user may not read."""
         if error.shown is not None:
-            may = self._functions.info.authority(self._functions.catalog.tracking(None))
+            may = self._functions.info.acl_checker(self._functions.catalog.tracking(None))
             if not may.may_see(*error.shown):
                 error.detail = ""

@@ -43,7 +43,7 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
     if modes.as_of is not None:
         at = as_of_timestamp(context.services, context.env, modes.as_of, params)
         read_only = True
-    age, transactions.kept_age = transactions.kept_age, None
+    age, transactions.retry_age = transactions.retry_age, None
     age = None if read_only else age
     return transactions.new_block(
         explicit=True, read_only=read_only, age=age, at=at, isolation=modes.isolation

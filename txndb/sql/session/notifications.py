@@ -25,7 +25,7 @@ from txndb.versions import Since
 
 PAYLOAD_BYTES_MAX: Final = 7_999
 CHANNEL_BYTES_MAX: Final = 63
-WISHES_MAX: Final = 1_000_000
+PENDING_ACTIONS_MAX: Final = 1_000_000
 """The most pending actions in one transaction."""
 WAITING_MAX: Final = 1_000_000
 """The most unread notifications of a session. Further ones are dropped, and the session is told so."""
@@ -123,18 +123,18 @@ class Inbox:
         if len(self.waiting) == 1 and self.on_arrival is not None:
             self.on_arrival()
 
-    def wish(self, wish: Wish, block: HasWishes | None) -> None:
+    def queue_action(self, action: PendingAction, block: HasPendingNotifies | None) -> None:
         """Queue LISTEN, UNLISTEN or NOTIFY in a transaction, or apply it at once outside one."""
-        if wish[0] != "unlisten":
-            self._notifications.must_reach_all(wish[0].upper())
+        if action[0] != "unlisten":
+            self._notifications.must_reach_all(action[0].upper())
         if block is None:
             own = PendingNotifies(self)
-            own.add(wish)
+            own.add(action)
             own.grant()
             return
-        if block.wishes is None:
-            block.wishes = PendingNotifies(self)
-        block.wishes.add(wish)
+        if block.pending_notifies is None:
+            block.pending_notifies = PendingNotifies(self)
+        block.pending_notifies.add(action)
 
     def notify(self, channel: str, payload: str) -> None:
         """Run NOTIFY or pg_notify() in the running transaction."""
@@ -144,12 +144,12 @@ class Inbox:
             raise sql_error("22023", "channel name too long")
         if len(payload.encode()) > PAYLOAD_BYTES_MAX:
             raise sql_error("22023", "payload string too long")
-        self.wish(("notify", channel, payload), cast(HasWishes | None, self.info.running))
+        self.queue_action(("notify", channel, payload), cast(HasPendingNotifies | None, self.info.running))
 
-    def grant(self, wishes: Iterable[Wish]) -> None:
+    def grant(self, pending_notifies: Iterable[PendingAction]) -> None:
         """Apply the actions of a committed transaction."""
         sent: list[Notification] = []
-        for kind, channel, payload in wishes:
+        for kind, channel, payload in pending_notifies:
             if kind == "notify":
                 sent.append(Notification(self.info.backend_pid, channel, payload))
             elif kind == "listen":
@@ -168,7 +168,7 @@ class Inbox:
         self.grant([("unlisten", "", "")])
 
 
-Wish = tuple[Literal["listen", "unlisten", "notify"], str, str]
+PendingAction = tuple[Literal["listen", "unlisten", "notify"], str, str]
 """A pending action: its kind, its channel ("" for all) and its payload."""
 
 
@@ -179,21 +179,21 @@ class PendingNotifies:
 
     def __init__(self, inbox: Inbox) -> None:
         self._inbox = inbox
-        self._made: list[Wish] = []
-        self._sent: set[Wish] = set()
+        self._made: list[PendingAction] = []
+        self._sent: set[PendingAction] = set()
 
     def __len__(self) -> int:
         return len(self._made)
 
-    def add(self, wish: Wish) -> None:
+    def add(self, action: PendingAction) -> None:
         """Queue an action, unless it is a duplicate notification."""
-        if len(self._made) >= WISHES_MAX:
+        if len(self._made) >= PENDING_ACTIONS_MAX:
             raise sql_error("54000", "too many notifications in one transaction")
-        if wish[0] == "notify":
-            if wish in self._sent:
+        if action[0] == "notify":
+            if action in self._sent:
                 return
-            self._sent.add(wish)
-        self._made.append(wish)
+            self._sent.add(action)
+        self._made.append(action)
 
     def back_to(self, count: int) -> None:
         """Drop all but the first `count` actions, for ROLLBACK TO SAVEPOINT."""
@@ -202,13 +202,13 @@ class PendingNotifies:
 
     def grant(self) -> None:
         """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they cover the whole transaction."""
-        self._inbox.grant(sorted(self._made, key=lambda wish: wish[0] == "notify"))
+        self._inbox.grant(sorted(self._made, key=lambda action: action[0] == "notify"))
 
 
-class HasWishes(Protocol):
+class HasPendingNotifies(Protocol):
     """A transaction that can hold pending actions."""
 
-    wishes: PendingNotifies | None
+    pending_notifies: PendingNotifies | None
 
 
 def _notify(context: CatalogContext, channel: str | None, payload: str | None) -> str:

@@ -41,7 +41,7 @@ class FunctionParameters:
     def described(self) -> list[tuple[str, str, str, bool]]:
         """Return (name, value in its unit, default, whether it is fixed) for all parameters, sorted by name."""
         settings = self._context.settings
-        told = {
+        described_columns = {
             key: self.show(key)
             for key in (
                 "server_version",
@@ -51,7 +51,12 @@ class FunctionParameters:
             )
         }
         return [
-            (p.name, told.get(key) or settings.get(key), settings.defaults.get(key, p.default), p.fixed)
+            (
+                p.name,
+                described_columns.get(key) or settings.get(key),
+                settings.defaults.get(key, p.default),
+                p.fixed,
+            )
             for key, p in sorted(PARAMETERS.items())
         ]
 

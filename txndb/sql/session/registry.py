@@ -80,7 +80,7 @@ class Sessions:
             return True
         return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
 
-    def somebody_is_stuck(self) -> bool:
+    def has_stuck_request(self) -> bool:
         """Return whether a READ COMMITTED lock request has waited since the last call, about a second ago."""
         before = self._waiting
         self._waiting = {one: request for one in self.here if (request := one.no_wound_request())}
@@ -121,7 +121,7 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
 
 async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     """Return False if the session's owner is unknown. Raise 42501 if the user may not signal that owner."""
-    may = context.info.authority(context.catalog)
+    may = context.info.acl_checker(context.catalog)
     if may.superuser:
         return True
     survey = await context.info.sessions.survey()

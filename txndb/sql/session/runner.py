@@ -20,8 +20,8 @@ from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, column_infos
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.planning.asof import as_of_timestamp, leaves_choice, query_timestamp
-from txndb.sql.session.planning.planner import Planner, columns_of, promised_columns
+from txndb.sql.session.planning.asof import allows_later_timestamp, as_of_timestamp, query_timestamp
+from txndb.sql.session.planning.planner import Planner, check_described_columns, columns_of
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
@@ -44,7 +44,7 @@ class QueryRunner:
 
     async def read(self, source: Source, params: Sequence[object]) -> Result:
         """Run an autocommit query at a snapshot."""
-        told = len(self._context.notices)
+        described_columns = len(self._context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self._transactions.new_block(read_only=True)
             block.must_be_newest = attempt > 0
@@ -53,15 +53,15 @@ class QueryRunner:
                 result = await self.run(block, source, params, self.streams_results)
                 rest = result.rest
                 if rest is None:
-                    block.grant_wishes()
+                    block.apply_notifies()
                 return result
             except TxndbError as error:
-                found = await block.true_error(error)
+                found = await block.error_to_report(error)
                 if attempt == ATTEMPTS_MAX - 1 or not isinstance(found, RetryError):
                     raise found from None
-                del self._context.notices[told:]
+                del self._context.notices[described_columns:]
                 if self._context.locks.taken_by_statement:
-                    await self._context.locks.take_back()
+                    await self._context.locks.release_statement_locks()
             finally:
                 if rest is None:
                     block.release()
@@ -78,7 +78,9 @@ class QueryRunner:
         try:
             if block.catalog is None:
                 await block.current_catalog()
-            catalog, found = self._planner.kept(source, block) or await self._planner.planned(source, block)
+            catalog, found = self._planner.cached_plan(source, block) or await self._planner.planned(
+                source, block
+            )
         except SqlError:
             as_of = self._as_of_expression(source)
             if as_of is None or block.explicit:
@@ -102,7 +104,7 @@ class QueryRunner:
                 return await self._transactions.autocommit(lambda own: self.run(own, source, params))
             if found.locks:  # a volatile function fails only if it does write
                 block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
-        columns, source.plan = promised_columns(found, source), found.plan
+        columns, source.plan = check_described_columns(found, source), found.plan
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.settle(block)
         x = self._context.exec_context(block, catalog, ())
@@ -165,11 +167,11 @@ class QueryRunner:
         try:
             block, catalog, past = await self._planned_at(at, source)
         except SqlError:
-            if not leaves_choice(as_of):
+            if not allows_later_timestamp(as_of):
                 raise
             # The objects that it names are newer than the data of the local replicas.
             block, catalog, past = await self._planned_at(make_timestamp(services.wall_us()), source)
-        columns = promised_columns(past, source)
+        columns = check_described_columns(past, source)
         x = self._context.exec_context(block, catalog, ())
         x.params = past.parameters(self._values(past, source, params))
         count, rows = await past.run(x)
@@ -221,7 +223,7 @@ class QueryRunner:
             self._begin(portal, block, catalog, found)
 
     def _begin(self, portal: Portal, block: Block, catalog: Catalog, found: Executable) -> None:
-        columns = promised_columns(found, portal.prepared.source)
+        columns = check_described_columns(found, portal.prepared.source)
         x = self._context.exec_context(block, catalog, found.parameters(portal.params))
         portal.begin(block, columns, found.stream(x), has_effects=found.plan.has_effects)
 

@@ -17,7 +17,7 @@ from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
-from txndb.sql.session.advisory.table import LockTable, SessionHost
+from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
 from txndb.sql.session.cluster import ClusterControl, RangeShape
 from txndb.sql.session.notifications import (
     NO_DATABASE,
@@ -37,7 +37,7 @@ PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
 """Characters of the texts whose plans are kept: a plan of many parameters takes a hundred times its text."""
 PLAN_TEXT_LIGHT: Final = 1024
 """Plans of shorter texts are bounded by their number alone."""
-SYNTAX_KEPT: Final = 512
+SYNTAX_CACHE_SIZE: Final = 512
 SYNTAX_TEXT_MAX: Final = 2048
 
 
@@ -101,8 +101,8 @@ class NoAdmin:
 class Cache:
     """A map bounded by its entries and by their weight in all, least recently used out first; the newest stays."""
 
-    def __init__(self, kept: int, weight_max: int = 0) -> None:
-        self._kept = kept
+    def __init__(self, capacity: int, weight_max: int = 0) -> None:
+        self._capacity = capacity
         self._weight_max = weight_max
         self._weight = 0
         self._weights: dict[Any, int] = {}
@@ -123,7 +123,7 @@ class Cache:
         if weight:
             self._weights[key] = weight
             self._entries.move_to_end(key)
-        while len(self._entries) > self._kept or (
+        while len(self._entries) > self._capacity or (
             self._weight > self._weight_max > 0 and len(self._entries) > 1
         ):
             oldest, _ = self._entries.popitem(last=False)
@@ -139,7 +139,7 @@ class Cache:
         return len(self._entries)
 
 
-class LoneHost:
+class SingleNodeHost:
     """Nobody else is there."""
 
     node = 0
@@ -201,17 +201,17 @@ class SqlServices:
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """(text, parameter types, role, …) -> Executable."""
-        self.syntax = Cache(SYNTAX_KEPT)
+        self.syntax = Cache(SYNTAX_CACHE_SIZE)
         """text -> list of statements."""
-        self.normalized = Cache(SYNTAX_KEPT)
+        self.normalized = Cache(SYNTAX_CACHE_SIZE)
         """text -> its normal form."""
-        self.host = host if host is not None else LoneHost()
-        self.locks = LockTable(kv, self.host, wall_us, self._tell)
+        self.host = host if host is not None else SingleNodeHost()
+        self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
         self.swept: set[int] = set()
         """Databases in which no temporary tables are left of this node's earlier processes."""
         self._sessions_begun = 0
 
-    def _tell(self, lock: bytes) -> None:
+    def _wake_lock_waiters(self, lock: bytes) -> None:
         """An advisory lock is free: whoever waits for it looks again."""
         self.notifications.send(NO_DATABASE, [Notification(0, lock.hex(), "")])
 

@@ -42,7 +42,7 @@ from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
 from txndb.sql.session.runner import QueryRunner, query_of_cursor
 from txndb.sql.session.settings import MESSAGE_LEVELS
-from txndb.sql.session.statement_kinds import PLANNED, stands_apart
+from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
 from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
@@ -79,8 +79,8 @@ class Session:
         self.queries = OpenQueries()
         self.transactions = Transactions(context, self.queries)
         self.guard = Guard(self.transactions)
-        self.presence = BackendStatus(self.transactions, self.guard)
-        self.services.sessions.here[self.presence] = None
+        self.backend_status = BackendStatus(self.transactions, self.guard)
+        self.services.sessions.here[self.backend_status] = None
         context.info.sessions = self.services.sessions
         self.planner = Planner(context)
         self.runner = QueryRunner(self.planner, self.transactions, self.guard)
@@ -137,7 +137,7 @@ class Session:
 
     def attach(self, client: tuple[str, int] | None, on_end: Callable[[], None]) -> None:
         """Record the client's address and the callback for termination by another session."""
-        self.presence.client, self.presence.on_end = client, on_end
+        self.backend_status.client, self.backend_status.on_end = client, on_end
 
     def enable_streaming(self) -> None:
         """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close
@@ -151,7 +151,7 @@ class Session:
     async def close(self) -> None:
         """Clean up after the connection has ended."""
         self.inbox.close()
-        self.services.sessions.here.pop(self.presence, None)
+        self.services.sessions.here.pop(self.backend_status, None)
         try:
             await self.transactions.end()
         finally:
@@ -162,7 +162,7 @@ class Session:
 
     async def execute(self, sql: str, params: Sequence[object] = ()) -> Result:
         """Run one statement with parameters in internal representation. Outside a block it autocommits."""
-        self.presence.query = sql
+        self.backend_status.query = sql
         return await self.guard.run(self._run(make_source(self.services, sql, lift=not params), params))
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
@@ -213,13 +213,13 @@ class Session:
         """Run an internal statement and discard its notices."""
         source = make_source(self.services, sql, lift=False)
         node = self.planner.node(source)
-        told = len(self.notices)
+        described_columns = len(self.notices)
         try:
             if isinstance(node, PLANNED):
                 return await self.run_inner(source, (), block)
             return await self.utilities.run(self, node, source, (), block)
         finally:
-            del self.notices[told:]
+            del self.notices[described_columns:]
 
     def _refuse_failed(self, source: Source) -> None:
         if not isinstance(self.planner.parse(source)[0], ast.Rollback | ast.RollbackTo | ast.Commit):
@@ -232,7 +232,7 @@ class Session:
         transaction that extended messages left open without a Sync. A caller that stops early must close the generator,
         which rolls back."""
         transactions = self.transactions
-        self.presence.query = sql
+        self.backend_status.query = sql
         try:
             since_s = 0.0
             if len(sql) < STATEMENT_TURN_STEPS:
@@ -331,7 +331,7 @@ class Session:
         elif isinstance(node, ast.DeclareCursor):
             await self.runner.describe(made, query_of_cursor(node, source))
         else:
-            made.tell(self.utilities.columns(self, node))
+            made.set_described(self.utilities.columns(self, node))
             made.param_types = tuple(t for t in source.param_types if t is not None)
             made.param_oids = tuple(t.oid for t in made.param_types)
         return made
@@ -365,7 +365,7 @@ class Session:
         if portal and (portal in self.queries.portals or portal in self.queries.cursors):
             raise sql_error("42P03", f'cursor "{portal}" already exists')
         if isinstance(prepared.source.node, ast.FetchCursor):  # the name may mean another cursor by now
-            prepared.tell(self.utilities.columns(self, prepared.source.node))
+            prepared.set_described(self.utilities.columns(self, prepared.source.node))
         block = self.transactions.current
         depth = len(block.savepoints) if block is not None else 0
         made = self.queries.portals[portal] = Portal(portal, prepared, params, depth)
@@ -383,7 +383,7 @@ class Session:
             return await self.guard.run(self._run_cursor(portal, max_rows))
         if found is None:
             raise sql_error("34000", f'portal "{portal}" does not exist')
-        self.presence.query = found.prepared.source.text
+        self.backend_status.query = found.prepared.source.text
         return await self.guard.run(self._run_portal(found, max_rows, final))
 
     async def _run_cursor(self, name: str, max_rows: int) -> Result:
@@ -405,7 +405,7 @@ class Session:
         if portal.done:
             raise sql_error("55000", f'portal "{portal.name}" cannot be run anymore')
         node = self.planner.node(source)
-        if not final and self.transactions.current is None and not stands_apart(node):
+        if not final and self.transactions.current is None and not opens_no_implicit_block(node):
             self.transactions.open_implicit()
         if max_rows and isinstance(node, ast.Query):
             first = None
@@ -449,7 +449,7 @@ class Session:
             await portal.read(max_rows)
         except TxndbError as error:
             if portal.block is not None:
-                error = await portal.block.true_error(error)
+                error = await portal.block.error_to_report(error)
             raise await self.transactions.failed(error) from None
         return portal.answer(max_rows)
 

@@ -42,7 +42,7 @@ def runs_alone(node: ast.Statement) -> str:
     return ""
 
 
-def stands_apart(node: ast.Statement) -> bool:
+def opens_no_implicit_block(node: ast.Statement) -> bool:
     """Return whether a statement opens no implicit transaction: it controls transactions, needs a block, or runs
     alone."""
     return isinstance(node, _NEED_NO_TRANSACTION) or bool(runs_alone(node))

@@ -15,12 +15,12 @@ from txndb.txn.tracing import StatementTrace
 
 KINDS_MAX: Final = 500
 TEXT_CHARS: Final = 2000
-TRACES_KEPT: Final = 20
+TRACES_MAX: Final = 20
 BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
 """The bucket boundaries of the duration histogram, from 20 µs to an hour."""
 
 
-class Tally(msgspec.Struct):
+class StatementStats(msgspec.Struct):
     """The statistics of one statement text."""
 
     calls: int = 0
@@ -34,11 +34,11 @@ class Statements:
     """The statement statistics of one node."""
 
     def __init__(self, slow_us: int) -> None:
-        self.by_text: dict[str, Tally] = {}
+        self.by_text: dict[str, StatementStats] = {}
         """Statistics by statement text, with constants removed."""
-        self._as_sent: dict[str, Tally] = {}
+        self._as_sent: dict[str, StatementStats] = {}
         self.durations = [0] * (len(BOUNDS_US) + 1)
-        self.traces: deque[StatementTrace] = deque(maxlen=TRACES_KEPT)
+        self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
         self.log: Callable[[str], None] = lambda line: None
         self._slow_us = slow_us
         self._total_us = self._failures = self._slow = 0
@@ -62,14 +62,14 @@ class Statements:
             self._slow += 1
             self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
 
-    def _new(self, text: str) -> Tally:
+    def _new(self, text: str) -> StatementStats:
         if max(len(self._as_sent), len(self.by_text)) >= KINDS_MAX:
             self._as_sent.clear()
         if len(self.by_text) >= KINDS_MAX:
             self.by_text = dict(
                 sorted(self.by_text.items(), key=lambda one: one[1].total_us)[KINDS_MAX // 2 :]
             )
-        made = self._as_sent[text] = self.by_text.setdefault(for_log(text), Tally())
+        made = self._as_sent[text] = self.by_text.setdefault(for_log(text), StatementStats())
         return made
 
     def metrics(self) -> dict[str, float]:

@@ -87,11 +87,11 @@ class StreamingResult:
                 self._count += len(batch)
                 yield batch
         except TxndbError as error:
-            raise await transactions.failed(await self.block.true_error(error)) from None
+            raise await transactions.failed(await self.block.error_to_report(error)) from None
         if self.then is not None:
             await run(self.then(), self._since_s)
         elif self._own:
-            self.block.grant_wishes()
+            self.block.apply_notifies()
         self.tag = f"SELECT {self._count}"
 
     async def close(self) -> None:

@@ -27,11 +27,11 @@ Bound = tuple[float, TxndbError]
 MS: Final = 1000
 
 
-class Waits:
+class Timeouts:
     """A session's timeouts, in seconds except for `lock_us`, which the key-value layer takes. Zero means no limit."""
 
     __slots__ = (
-        "bounds_silence",
+        "has_idle_timeout",
         "idle_s",
         "idle_transaction_s",
         "lock_us",
@@ -45,7 +45,7 @@ class Waits:
         self.idle_s = int(settings.get("idle_session_timeout")) / MS
         self.idle_transaction_s = int(settings.get("idle_in_transaction_session_timeout")) / MS
         self.lock_us = int(settings.get("lock_timeout")) * MS
-        self.bounds_silence = bool(self.idle_s or self.idle_transaction_s or self.transaction_s)
+        self.has_idle_timeout = bool(self.idle_s or self.idle_transaction_s or self.transaction_s)
 
     def running(self, statement_s: float, transaction_s: float) -> Bound | None:
         """Return the earliest timeout of a statement that is `statement_s` old, in a transaction `transaction_s`
@@ -85,7 +85,7 @@ class RetryDeadline:
     def __init__(self, lock_wait_us: int) -> None:
         self._until_s = asyncio.get_running_loop().time() + lock_wait_us / 1e6 if lock_wait_us else math.inf
 
-    def must_last(self, lost: RetryError) -> None:
+    def check_deadline(self, lost: RetryError) -> None:
         """Raise `LockTimeoutError`, with the detail of the latest conflict, if the deadline has passed."""
         if asyncio.get_running_loop().time() >= self._until_s:
             raise LockTimeoutError(detail=lost.detail) from None

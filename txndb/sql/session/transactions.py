@@ -37,7 +37,7 @@ class Transactions:
         self.context = context
         self.queries = queries
         self.current: Block | None = None
-        self.kept_age: Age | None = None
+        self.retry_age: Age | None = None
         """The age of a transaction that lost a conflict. The next BEGIN reuses it for the retry (rule K3)."""
         self._lent: Block | None = None
         """The transaction of the last COPY or streamed result that had one of its own."""
@@ -73,7 +73,7 @@ class Transactions:
         isolation: str | None = None,
     ) -> Block:
         """Create a transaction with the session's settings, without making it `current`."""
-        if self.context.locks.tenure is not None:
+        if self.context.locks.advisory_lease is not None:
             self.context.locks.must_hold()
         level = isolation or self.context.isolation
         # Under READ COMMITTED one snapshot would not do, even for a block that only reads.
@@ -121,12 +121,12 @@ class Transactions:
             self._restore_settings(block)
         return block
 
-    def put_aside(self) -> None:
+    def detach_autocommit(self) -> None:
         """Detach an autocommit transaction that was current while its functions ran, and drop their cursors."""
         self.current = None
         if self.queries.cursors:
             self.queries.cursors = {
-                name: cursor for name, cursor in self.queries.cursors.items() if cursor.kept
+                name: cursor for name, cursor in self.queries.cursors.items() if cursor.persisted
             }
 
     async def commit(self, block: Block) -> None:
@@ -134,8 +134,8 @@ class Transactions:
         self._committing = block
         try:
             if self.before_commit is not None or block.deferred.waiting:
-                await self._or_nothing(block, self._last(block))
-            block.tenure = self.context.locks.tenure
+                await self._run_or_roll_back(block, self._last(block))
+            block.advisory_lease = self.context.locks.advisory_lease
             await block.commit()
         except BaseException:
             self._restore_settings(block)
@@ -173,7 +173,7 @@ class Transactions:
                 await self.drop_implicit()
                 raise
             await self.commit(self.leave(keep_settings=True))
-            self.kept_age = None
+            self.retry_age = None
 
     async def drop_implicit(self) -> None:
         """Roll back the implicit transaction of a failed batch or query string."""
@@ -192,7 +192,7 @@ class Transactions:
     async def failed(self, error: TxndbError) -> TxndbError:
         """Fail the current transaction, if any, and return the error to send, which may be a lost conflict (K4)."""
         if self.current is not None:
-            error = await self.current.true_error(error)
+            error = await self.current.error_to_report(error)
             await self.fail(error)
         return error
 
@@ -206,7 +206,7 @@ class Transactions:
         if isinstance(error, RetryError):
             block.dead = True
             if block.txn is not None:
-                self.kept_age = block.txn.age
+                self.retry_age = block.txn.age
         block.failed = True
         if not block.explicit:
             await self.drop_implicit()
@@ -240,19 +240,19 @@ class Transactions:
         """
         age: Age | None = None
         patience = RetryDeadline(lock_wait_us)
-        told = len(self.context.notices)
+        described_columns = len(self.context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self.new_block(age=age)
             block.must_be_newest = attempt > 0
             assert block.txn is not None
             age = block.txn.age
             try:
-                return await self.once(block, work)
+                return await self.run_once(block, work)
             except RetryError as error:
-                patience.must_last(error)
-                del self.context.notices[told:]
+                patience.check_deadline(error)
+                del self.context.notices[described_columns:]
                 if self.context.locks.taken_by_statement:
-                    await self.context.locks.take_back()
+                    await self.context.locks.release_statement_locks()
                 clear_frames(
                     error.__traceback__
                 )  # the frames would hold the rows read and written until a late garbage collection
@@ -260,20 +260,20 @@ class Transactions:
                     raise
         raise AssertionError("unreachable")
 
-    async def once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
+    async def run_once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
         """Run `work` in `block` and commit."""
-        result = await self._or_nothing(block, work(block))
+        result = await self._run_or_roll_back(block, work(block))
         await self.commit(block)
         return result
 
-    async def _or_nothing(self, block: Block, work: Awaitable[T]) -> T:
+    async def _run_or_roll_back(self, block: Block, work: Awaitable[T]) -> T:
         """Await `work`. If it fails, roll back and check whether it saw an inconsistent view (rule K4)."""
         try:
             return await work
         except TxndbError as error:
             self.context.identity.withhold(error)
             try:
-                found = await block.true_error(error)
+                found = await block.error_to_report(error)
             finally:
                 self._restore_settings(block)
                 await block.rollback()

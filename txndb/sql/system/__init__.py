@@ -41,9 +41,9 @@ from txndb.sql.system.relations import Maker, read_relations, virtual_table
 from txndb.sql.system.routines import (
     info_parameters,
     info_routines,
-    knowing_stored,
     stored_aggregates,
     stored_procs,
+    with_user_functions,
 )
 from txndb.sql.system.statistics import pg_statistic_ext
 from txndb.sql.system.triggers import info_triggers, pg_trigger
@@ -152,7 +152,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         tables.append(msgspec.structs.replace(table, of_cluster=of_cluster, of_sequences=of_sequences))
     return (
         tables,
-        list(map(knowing_stored, [*functions, *function_functions(builtins)])),
+        list(map(with_user_functions, [*functions, *function_functions(builtins)])),
         BuiltinNames(builtins),
     )
 

@@ -20,7 +20,7 @@ def _who(one: SessionState) -> dict[str, object]:
 
 
 def _may_watch(view: View, one: SessionState) -> bool:
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     return may.acts_for(one.role_id) or may.acts_for(READ_ALL_STATS_ID)
 
 

@@ -35,7 +35,7 @@ from txndb.sql.system.objects import (
     index_definition,
     indexes_of,
 )
-from txndb.sql.system.partitions import bound_definition, family_functions
+from txndb.sql.system.partitions import bound_definition, partition_functions
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.statistics import statistics_functions
 from txndb.sql.system.triggers import trigger_definition
@@ -266,7 +266,7 @@ def _to_reg(kind: str) -> Callable[[CatalogContext, str], int | None]:
 
 # --- privileges
 
-_DEFAULT_RIGHTS: Final = {
+_DEFAULT_PRIVILEGES: Final = {
     **{
         "r": ("", "arwdDxt"),
         "s": ("", "rwU"),
@@ -280,12 +280,12 @@ _DEFAULT_RIGHTS: Final = {
 """The default privileges of PUBLIC and of the owner, by the letter of the object kind."""
 
 
-def _default_rights(context: CatalogContext, kind: str, owner: int) -> list[str]:
-    if kind not in _DEFAULT_RIGHTS:
+def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
+    if kind not in _DEFAULT_PRIVILEGES:
         raise sql_error("22023", f"unrecognized object type abbreviation: {kind}")
     return [
         item_text(AclItem(who, owner, rights), partial(_role_name, context))
-        for who, rights in zip((0, owner), _DEFAULT_RIGHTS[kind], strict=True)
+        for who, rights in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)
         if rights
     ]
 
@@ -426,7 +426,7 @@ def _described() -> Rows:
     yield f("pg_relation_is_publishable", (_REGCLASS,), _BOOL, _publishable)
     yield f("pg_table_is_visible", (_OID,), _BOOL, table_is_visible)
     yield f("pg_type_is_visible", (_OID,), _BOOL, type_is_visible)
-    yield f("acldefault", (18, _OID), 1034, _default_rights)
+    yield f("acldefault", (18, _OID), 1034, _default_acl)
     for kind in ("function", "operator", "opclass", "opfamily", "collation", "conversion"):
         yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
     for kind in ("statistics_obj", "ts_config", "ts_dict", "ts_parser", "ts_template"):
@@ -562,7 +562,14 @@ def _sets() -> Rows:
 
 def catalog_functions() -> list[CatalogFunction]:
     """Return all catalog functions except those of `function_functions`."""
-    return [*_described(), *_of_session(), *privilege_functions(), *_sizes(), *_sets(), *family_functions()]
+    return [
+        *_described(),
+        *_of_session(),
+        *privilege_functions(),
+        *_sizes(),
+        *_sets(),
+        *partition_functions(),
+    ]
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:

@@ -28,7 +28,7 @@ from txndb.sql.types.numeric.decimals import numeric_precision_scale
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
 _CHARACTER_OCTETS_MAX: Final = 1 << 30
 _TEMPORAL: Final = frozenset((1082, 1114, 1184, 1186))
-_DATABASES_KEPT: Final = 16
+_CACHED_DATABASES_MAX: Final = 16
 
 
 def info_schemata(view: View) -> Iterator[Row]:
@@ -155,7 +155,7 @@ def _column_row(
     }
 
 
-@lru_cache(maxsize=_DATABASES_KEPT)
+@lru_cache(maxsize=_CACHED_DATABASES_MAX)
 def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]:
     """The columns of the system's own relations: some thousands, the same for ever."""
     return [

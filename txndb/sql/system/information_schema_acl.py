@@ -35,7 +35,7 @@ def _place(
 
 def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool) -> Iterator[dict[str, str]]:
     """What the current user has given or was given; with `to_public`, also what everybody was."""
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     for item in acl:
         public = item.grantee_id == PUBLIC
         if may.acts_for(item.grantor_id) or (to_public if public else may.acts_for(item.grantee_id)):
@@ -93,12 +93,12 @@ def _of_usage(to_public: bool, view: View) -> Iterator[Row]:
 
 
 def _enabled_roles(view: View) -> Iterator[Row]:
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     return ({"role_name": role.name} for role in all_roles(view) if may.acts_for(role.id))
 
 
 def _applicable_roles(only_admin: bool, view: View) -> Iterator[Row]:
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     for role in all_roles(view):
         for one in role.memberships if may.acts_for(role.id) else ():
             if one.admin or not only_admin:
@@ -148,5 +148,5 @@ def _is_shown(view: View, may: AclChecker, row: Row) -> bool:
 
 def accessible(make: Maker, view: View) -> Iterable[Row]:
     """Those of a maker's rows that are about something that the current user owns, or has any right on."""
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     return make(view) if may.superuser else [row for row in make(view) if _is_shown(view, may, row)]

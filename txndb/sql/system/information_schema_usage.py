@@ -26,7 +26,7 @@ def _specific(view: View, prefix: str, function: FunctionDesc) -> Row:
 
 def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
     """List the objects of one kind that views or routines use. Only their owners see them, as in PostgreSQL."""
-    catalog, here, may = view.catalog, view.info.database_id, view.info.authority(view.catalog)
+    catalog, here, may = view.catalog, view.info.database_id, view.info.acl_checker(view.catalog)
     wanted = {"routine": (FunctionDesc,), "sequence": (SequenceDesc,)}.get(kind, (TableDesc, ViewDesc))
     users: list[Any] = [*catalog.functions(here)] if of_routines else [*catalog.views(here)]
     for user in users:
@@ -54,7 +54,7 @@ def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
 
 
 def _generated_columns(view: View) -> Iterator[Row]:
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     for table in filter(may.owns, view.catalog.tables(view.info.database_id)):
         for source, target, _ in edges_of(table):
             if source.part == target.part == "column" and target.object_id == table.id:

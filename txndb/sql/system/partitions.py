@@ -9,7 +9,7 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, children_of, index_above, parents_of, shown_columns
 from txndb.sql.catalog.names import by_oid
-from txndb.sql.catalog.partition_bounds import datum_value, division_of, key_types
+from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn
 from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, read_types
@@ -45,7 +45,7 @@ def pg_partitioned_table(view: View) -> Iterator[Row]:
                 "partrelid": table.id,
                 "partstrat": table.strategy[0],
                 "partnatts": len(key),
-                "partdefid": division_of(view.catalog, table).default,
+                "partdefid": bounds_of(view.catalog, table).default,
                 "partattrs": [
                     shown_columns(table)[part.column].position + 1 if part.column else 0 for part in key
                 ],
@@ -170,7 +170,7 @@ def _tree(context: CatalogContext, oid: int) -> list[tuple[int, int | None, bool
     return found
 
 
-def family_functions() -> Iterator[CatalogFunction]:
+def partition_functions() -> Iterator[CatalogFunction]:
     f, c = CatalogFunction, VirtualColumn
     tree = (c("relid", _REGCLASS), c("parentrelid", _REGCLASS), c("isleaf", _BOOL), c("level", _INT4))
     yield f("pg_get_partkeydef", (_OID,), _TEXT, _key_definition)

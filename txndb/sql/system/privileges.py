@@ -46,11 +46,11 @@ def _role_id(context: CatalogContext, role: Any) -> int:
     return PUBLIC if found is None else found.id
 
 
-def _authority(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
+def _acl_checker(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
     """Return the checker for the role argument that precedes the last `count` arguments, if there is one."""
     if not all(isinstance(arg, int | str) for arg in args):
         raise sql_error("42883", "roles and objects are given by name or by oid")
-    may = context.info.authority(context.catalog)
+    may = context.info.acl_checker(context.catalog)
     return may.of(_role_id(context, args[0])) if len(args) > count else may
 
 
@@ -104,7 +104,7 @@ def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
 
 def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | None:
     count, of_columns = 2 + (kind == "column"), kind.endswith("column")
-    may = _authority(context, args, count)
+    may = _acl_checker(context, args, count)
     found = _find(context, "table" if of_columns else kind, args[-count])
     asked = _asked(
         args[-1], lambda word: LETTERS.get(word, "-") in _ASKED[kind] or (kind, word) == ("table", "RULE")
@@ -126,7 +126,7 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | Non
 
 
 def _has_role(context: CatalogContext, *args: Any) -> bool:
-    may, role_id = _authority(context, args, 2), _role_id(context, args[-2])
+    may, role_id = _acl_checker(context, args, 2), _role_id(context, args[-2])
     tests = {"MEMBER": may.is_member, "SET": may.is_member, "USAGE": may.acts_for}
     return any(
         (may.administers if option else tests[word])(role_id)
@@ -135,7 +135,7 @@ def _has_role(context: CatalogContext, *args: Any) -> bool:
 
 
 def _row_security_active(context: CatalogContext, table: Any) -> bool:
-    may = _authority(context, (table,), 1)
+    may = _acl_checker(context, (table,), 1)
     found = _find(context, "table", table)
     return isinstance(found, TableDesc) and may.is_under_policies(found)
 

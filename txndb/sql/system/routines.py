@@ -227,7 +227,7 @@ _OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Any]]] = {
 }
 
 
-def knowing_stored(function: CatalogFunction) -> CatalogFunction:
+def with_user_functions(function: CatalogFunction) -> CatalogFunction:
     """Wrap a function that describes built-in functions so that it also handles user-defined ones."""
     of_stored = _OF_STORED.get(function.name)
     if of_stored is None:

@@ -89,7 +89,7 @@ def pg_indexes(view: View) -> Iterator[Row]:
 
 def pg_sequences(view: View) -> Iterator[Row]:
     """Sequences. The last value is shown to roles that may use or read the sequence."""
-    may = view.info.authority(view.catalog)
+    may = view.info.acl_checker(view.catalog)
     for sequence in view.catalog.sequences(view.info.database_id):
         yield {
             "schemaname": schema_name(view, sequence.schema_id),

@@ -26,11 +26,18 @@ from txndb.sql.catalog.snapshot import Catalog
 
 NOT_FOR_THE_PAST: Final = Definition(None)
 """Replaces a policy's condition, whose historical tables and functions might admit a role that is now excluded."""
-_RIGHTS: Final = ("owner_id", "acl", "public_owner_id", "public_acl", "row_security", "forces_row_security")
+_PRIVILEGE_FIELDS: Final = (
+    "owner_id",
+    "acl",
+    "public_owner_id",
+    "public_acl",
+    "row_security",
+    "forces_row_security",
+)
 _DEFINING: Final = ("owner_id", "options", "security", "settings")
 
 
-def with_rights_of(today: Catalog, past: Catalog) -> Catalog:
+def with_privileges_of(today: Catalog, past: Catalog) -> Catalog:
     kept: Any = past.derived.get("rights of today")
     if kept is None or kept[0] != today.version:
         closed = _closed(past, today)
@@ -82,7 +89,7 @@ def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | Funct
 def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
     now: Any = None if was.id in closed else today.descriptors.get(was.id)
     fields: dict[str, Any] = {"acl": ()} | {
-        name: getattr(now, name) for name in _RIGHTS if hasattr(now, name)
+        name: getattr(now, name) for name in _PRIVILEGE_FIELDS if hasattr(now, name)
     }
     if isinstance(was, TableDesc | ViewDesc):
         lists = {column.position: column.acl for column in getattr(now, "columns", ())}

@@ -56,7 +56,7 @@ ALL: Final = {
     "schema": "UC",
     "database": "CTc",
 }
-_OF_EVERYBODY: Final = {"function": "X", "type": "U", "database": "Tc"}
+_PUBLIC_DEFAULTS: Final = {"function": "X", "type": "U", "database": "Tc"}
 _KINDS: Final[dict[type, str]] = {
     TableDesc: "table",
     ViewDesc: "table",
@@ -90,7 +90,7 @@ def ordered(letters: Iterable[str], without: str = "") -> str:
 def first_acl(kind: str, owner_id: int) -> Acl:
     """Return the built-in default ACL for a kind of object."""
     own = AclItem(owner_id, owner_id, ALL[kind])
-    return (AclItem(PUBLIC, owner_id, _OF_EVERYBODY[kind]), own) if kind in _OF_EVERYBODY else (own,)
+    return (AclItem(PUBLIC, owner_id, _PUBLIC_DEFAULTS[kind]), own) if kind in _PUBLIC_DEFAULTS else (own,)
 
 
 def acl_of(found: Owned) -> Acl:

@@ -88,7 +88,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         )
         key = f"COPY {node.table} ({', '.join(names)})"
         _, found = await session.planner.planned(Source(key, node=insert), used)
-        if info.authority(catalog).is_under_policies(table):
+        if info.acl_checker(catalog).is_under_policies(table):
             raise FeatureNotSupportedError(
                 "COPY FROM not supported with row-level security", hint="Use INSERT."
             )
@@ -251,7 +251,7 @@ class CopyFrom:
         self._stop_sending()
         if self.own:
             try:
-                found = await self.block.true_error(error)
+                found = await self.block.error_to_report(error)
             finally:
                 await self.block.rollback()
             if found is not error and isinstance(found, RetryError):
@@ -363,7 +363,7 @@ class CopyTo:
             if self.binary:
                 yield [start + TRAILER]
         except TxndbError as error:
-            raise await session.transactions.failed(await block.true_error(error)) from None
+            raise await session.transactions.failed(await block.error_to_report(error)) from None
         finally:
             if self.own:
                 block.release()

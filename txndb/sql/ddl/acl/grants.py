@@ -99,7 +99,7 @@ def grant_options(c: DdlContext, owner_id: int) -> Callable[[Acl, int], str]:
     """Return a function that gives the privileges that a role may grant to others under an ACL."""
 
     def of(acl: Acl, role_id: int) -> str:
-        may = c.authority.of(role_id)
+        may = c.acl_checker.of(role_id)
         return "".join(WORDS) if may.acts_for(owner_id) else may.given(acl, options=True)
 
     return of
@@ -133,7 +133,7 @@ class _Change:
 
     def _grantor(self, found: Owned, acl: Acl, letters: str) -> tuple[int, str]:
         """Choose the role that the current user acts as. Return it with the privileges that it may grant or revoke."""
-        may = self._c.authority
+        may = self._c.acl_checker
         if may.owns(found):
             return found.owner_id, letters
         if not may.rights(found) and not may.given(acl):
@@ -216,7 +216,7 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
         raise sql_error("0LP01", "default privileges on schemas cannot be set IN SCHEMA")
     letters = "".join(_letters(one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
-        c.authority.must_be_member(role)
+        c.acl_checker.must_be_member(role)
         for schema_id in [cast(SchemaDesc, find_schema(c, name)).id for name in node.schemas] or [0]:
             key = role.id, schema_id, kind
             old = next((d for d in c.database.default_acls if (d.role_id, d.schema_id, d.kind) == key), None)

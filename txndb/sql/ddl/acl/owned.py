@@ -37,7 +37,7 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
     ids = {find_role(c, name).id for name in node.roles}
     heir = None if node.heir is None else find_role(c, node.heir)
     verb = "drop" if heir is None else "reassign"
-    if not all(map(c.authority.acts_for, ids if heir is None else {*ids, heir.id})):
+    if not all(map(c.acl_checker.acts_for, ids if heir is None else {*ids, heir.id})):
         raise sql_error("42501", f"permission denied to {verb} objects")
     if ids & {ROOT_ROLE_ID, *BUILT_IN_ROLES}:
         raise sql_error(
@@ -71,7 +71,7 @@ def _without(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
     if isinstance(left, TableDesc):
         policies = [
             replace(one, role_ids=tuple(i for i in one.role_ids if i not in ids))
-            if one.permissive or c.authority.owns(left)
+            if one.permissive or c.acl_checker.owns(left)
             else one
             for one in left.policies
         ]

@@ -13,10 +13,10 @@ from txndb.sql.catalog.inheritance import (
     ancestors_of,
     check_givers,
     children_of,
-    family_of,
     handed_checks,
-    members_of,
+    hierarchy_of,
     parents_with_column,
+    storage_tables_of,
     table_of,
 )
 from txndb.sql.catalog.partition_bounds import PartitionBounds
@@ -36,7 +36,7 @@ from txndb.sql.parse.partitiontree import ForValues
 
 def _table(c: DdlContext, name: ast.Name) -> TableDesc:
     found = find_table(c.catalog, c.info, replace(name, pos=0))
-    c.authority.must_own(found)
+    c.acl_checker.must_own(found)
     if found.query:
         raise sql_error("42809", f'"{found.name}" is not a table')
     return found
@@ -75,7 +75,7 @@ async def join_parents(
 
 async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForValues | None) -> None:
     c.needs("partitions and children of tables")
-    if parent.id in child.parent_ids or parent.id in [one.id for one in family_of(c.catalog, child)]:
+    if parent.id in child.parent_ids or parent.id in [one.id for one in hierarchy_of(c.catalog, child)]:
         raise sql_error("42P07", f'"{child.name}" would inherit from "{parent.name}" twice, or from itself')
     if in_temporary_schema(c, parent) != in_temporary_schema(c, child):
         code = "42809" if values or in_temporary_schema(c, parent) else "0A000"
@@ -91,10 +91,10 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
         columns=tuple(replace(column, local=column.hidden) for column in child.columns),
         checks=tuple(replace(check, local=check.name not in handed_checks(parent)) for check in child.checks),
     )
-    division = PartitionBounds(parent, [*children_of(c.catalog, parent), child])
-    c.apply([child, replace(parent, child_ids=division.in_order())])
-    for tested in dict.fromkeys(filter(None, (child.id, division.default))):
-        for member in members_of(c.catalog, table_of(c.catalog, tested)):
+    partition_bounds = PartitionBounds(parent, [*children_of(c.catalog, parent), child])
+    c.apply([child, replace(parent, child_ids=partition_bounds.in_order())])
+    for tested in dict.fromkeys(filter(None, (child.id, partition_bounds.default))):
+        for member in storage_tables_of(c.catalog, table_of(c.catalog, tested)):
             await _test_bounds(c, member)
 
 

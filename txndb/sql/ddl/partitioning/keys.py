@@ -12,7 +12,7 @@ from txndb.sql.binder.dml import bind_default
 from txndb.sql.binder.expressions import start_of
 from txndb.sql.catalog.descriptors import ColumnDesc, Datum, KeyPart, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.catalog.partition_bounds import datum_of, division_of
+from txndb.sql.catalog.partition_bounds import bounds_of, datum_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import bind_index_expression, define_over
 from txndb.sql.ddl.foreign_keys import SYSTEM_COLUMNS
@@ -87,11 +87,11 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
             f"invalid bound specification for a {parent.strategy} partition",
             position=node.pos if node.strategy else 0,
         )
-    division, made = division_of(c.catalog, parent), PartitionBound()
+    partition_bounds, made = bounds_of(c.catalog, parent), PartitionBound()
     if node.strategy == "hash":
         if node.remainder >= node.modulus:
             raise sql_error("42P16", "remainder for hash partition must be less than modulus")
-        if any(other % node.modulus and node.modulus % other for other in division.hashed):
+        if any(other % node.modulus and node.modulus % other for other in partition_bounds.hashed):
             raise sql_error("42P17", "each modulus of a table's partitions must divide the next larger one")
         made = PartitionBound(modulus=node.modulus, remainder=node.remainder)
     elif node.strategy == "list":
@@ -101,9 +101,9 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
     elif node.strategy == "range":
         made = PartitionBound(await _end(c, parent, node.values), await _end(c, parent, node.upper))
     position = start_of(node.values[0]) if node.values else node.pos
-    if any(low >= high for low, high in division.spans(made)):
+    if any(low >= high for low, high in partition_bounds.spans(made)):
         raise sql_error("42P17", f'empty range bound specified for partition "{name}"', position=position)
-    if other := division.overlapping(made):
+    if other := partition_bounds.overlapping(made):
         message = f'partition "{name}" would overlap partition "{table_of(c.catalog, other).name}"'
         raise sql_error("42P17", message, position=position)
     return made

@@ -11,8 +11,8 @@ from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
     check_givers,
-    family_of,
     handed_checks,
+    hierarchy_of,
     parents_with_column,
     shown_columns,
     table_of,
@@ -56,7 +56,7 @@ class AlterRecursion:
         await self._perform(self._c, self._now(table), action)
 
     async def _everywhere(self, table: TableDesc, action: ast.AlterAction) -> None:
-        for one in [table] if self._only else reversed(family_of(self._c.catalog, table)):
+        for one in [table] if self._only else reversed(hierarchy_of(self._c.catalog, table)):
             await self._do(one, action)
 
     def _refuse_only(self, table: TableDesc) -> None:
@@ -71,7 +71,7 @@ class AlterRecursion:
         self, table: TableDesc, name: str, givers: Callable[[Catalog, TableDesc, str], list[TableDesc]]
     ) -> None:
         """Raise 42P16 if a table of the hierarchy inherits the column or CHECK from a table outside it."""
-        family = {one.id: one for one in family_of(self._c.catalog, table)}
+        family = {one.id: one for one in hierarchy_of(self._c.catalog, table)}
         for one in family.values():
             if any(giver.id not in family for giver in givers(self._c.catalog, one, name)):
                 raise _inherited(one, name)
@@ -90,7 +90,7 @@ class AlterRecursion:
             case ast.SetType(column=name) | ast.RenameColumn(old=name) | ast.DropExpression(column=name):
                 column_of(table, name)
                 self._must_own(table, name, parents_with_column)
-                for one in family_of(self._c.catalog, table) if isinstance(action, ast.SetType) else ():
+                for one in hierarchy_of(self._c.catalog, table) if isinstance(action, ast.SetType) else ():
                     _refuse_key_column(one, name)
                 await self._everywhere(table, action)
             case ast.SetNotNull():

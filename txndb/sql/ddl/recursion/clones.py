@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
-from txndb.sql.catalog.inheritance import children_of, family_of, positions_in, table_of
+from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.constraints import again
@@ -65,7 +65,7 @@ def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
     """Yield the partitioned tables at or below the changed ones, parents first, each in its current state."""
     for top in _changed(c, before):
         if top.strategy:
-            yield from (again(c, one) for one in family_of(c.catalog, top) if one.strategy)
+            yield from (again(c, one) for one in hierarchy_of(c.catalog, top) if one.strategy)
 
 
 def _must_suit_family(table: TableDesc) -> None:

@@ -94,7 +94,7 @@ class TupleRouter:
             )
         while at in levels:
             level, key = levels[at], self._keys[at](row, x.params, x.env)
-            at = level.division.find(key)
+            at = level.partition_bounds.find(key)
             if not at:
                 raise _no_partition(level, key, x)
         return self._child(at)
@@ -115,7 +115,7 @@ class TupleRouter:
 
 
 def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
-    table, pairs = level.table, zip(level.division.types, key, strict=True)
+    table, pairs = level.table, zip(level.partition_bounds.types, key, strict=True)
     names = ", ".join(part.label for part in table.partition_key)
     values = ", ".join(
         "null" if value is None else format_text(type_, value, x.env) for type_, value in pairs

@@ -20,7 +20,7 @@ from txndb.sql.plan.expr import Aggregate
 from txndb.sql.types import group_key, sort_key
 
 
-class Compiler(Protocol):
+class AggregateCompiler(Protocol):
     """The part of the builder that compiles aggregates."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
@@ -44,7 +44,7 @@ class _Spec:
         "strict",
     )
 
-    def __init__(self, builder: Compiler, below: ph.Physical, node: Aggregate) -> None:
+    def __init__(self, builder: AggregateCompiler, below: ph.Physical, node: Aggregate) -> None:
         spec = node.spec
         self.init: Callable[[], Any] = spec.init
         self.step: Callable[..., Any] = spec.step
@@ -146,7 +146,7 @@ def _tuple_key(keys: Sequence[Callable[[Any], Any]]) -> Callable[[Any], Any]:
     return lambda values: tuple(None if v is None else k(v) for k, v in zip(keys, values, strict=True))
 
 
-def _order_keys(builder: Compiler, below: ph.Physical, order: Sequence[Any]) -> Batch:
+def _order_keys(builder: AggregateCompiler, below: ph.Physical, order: Sequence[Any]) -> Batch:
     gen = builder.gen(below)
     parts = []
     for expr, descending, nulls_first in order:
@@ -383,7 +383,7 @@ class FinalAggregate(Operator):
 
 
 def aggregate_operator(
-    builder: Compiler, node: ph.HashAggregate, below: Operator, key: Batch | None
+    builder: AggregateCompiler, node: ph.HashAggregate, below: Operator, key: Batch | None
 ) -> Operator:
     """Build the operator of an aggregation over its built input. `key` computes hashable group keys."""
     key_values = batch_project(builder.gen(node.input), node.keys) if node.keys else None

@@ -12,7 +12,7 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
-from txndb.sql.plan.expr import Failure, MemberSet
+from txndb.sql.plan.expr import MemberSet, SubqueryFailure
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
@@ -62,11 +62,10 @@ class HashedSubPlan:
 
 
 class Apply(Operator):
-    """Runs a subplan once for each distinct set of outer values, or with `again` once for each row. With `forms`,
+    """Runs a subplan once for each distinct set of outer values, or with `reruns` once for each row. With `forms`,
     equal values that are written differently, such as 1.0 and 1.00, count as distinct."""
 
     __slots__ = (
-        "again",
         "first",
         "forms",
         "input",
@@ -74,6 +73,7 @@ class Apply(Operator):
         "kind",
         "may_fail",
         "outer",
+        "reruns",
         "slots",
         "subplan",
         "width",
@@ -88,7 +88,7 @@ class Apply(Operator):
         slots: Sequence[int],
         width: int,
         forms: bool,
-        again: bool,
+        reruns: bool,
         first: int | None = None,
         keyed: HashedSubPlan | None = None,
         may_fail: bool = False,
@@ -98,7 +98,7 @@ class Apply(Operator):
         self.first = first
         """For an init plan: the slot of the parameter that is set before the input runs."""
         self.keyed = keyed
-        self.again = again
+        self.reruns = reruns
         self.forms = forms
         self.input = input_
         self.subplan = subplan
@@ -133,7 +133,7 @@ class Apply(Operator):
         try:
             return await keyed.answer(x, batch, memo) if await keyed.read(x, hold, memo) else None
         except SqlError as error:
-            if not _comes_of_data(error):
+            if not _is_data_error(error):
                 raise
             memo.clear()  # the error may come from a row that no outer row matches
             hold.clear()
@@ -149,15 +149,15 @@ class Apply(Operator):
         size = 0
         for row, key in zip(batch, keys, strict=True):
             token = _memo_key(key, self.forms)
-            if token in memo and not self.again:
+            if token in memo and not self.reruns:
                 value = memo[token]
             else:
                 try:
                     value = memo[token] = await self.run_once(x, key)
                 except SqlError as error:
-                    if not (self.may_fail and _comes_of_data(error)):
+                    if not (self.may_fail and _is_data_error(error)):
                         raise
-                    value = memo[token] = Failure(error.code, error.message, error.detail, error.hint)
+                    value = memo[token] = SubqueryFailure(error.code, error.message, error.detail, error.hint)
                 await x.give_way(1)
                 size += (added := value_bytes(value) + value_bytes(key))
                 if key and hold.add(added):
@@ -200,7 +200,7 @@ class Apply(Operator):
         return MemberSet(values) if self.kind == "set" else values
 
 
-def _comes_of_data(error: SqlError) -> bool:
+def _is_data_error(error: SqlError) -> bool:
     return error.code[:2] in ("21", "22")
 
 

@@ -80,10 +80,10 @@ def frames(
         elif not frame.exclude:
             yield ((first, last),)
         else:
-            yield _without(frame.exclude, part, place, first, last)
+            yield _apply_exclusion(frame.exclude, part, place, first, last)
 
 
-def _without(exclude: str, part: Partition, place: int, first: int, last: int) -> Spans:
+def _apply_exclusion(exclude: str, part: Partition, place: int, first: int, last: int) -> Spans:
     group = part.groups[place]
     low, high = (place, place + 1) if exclude == "CURRENT" else (part.starts[group], part.ends[group])
     spans = [(first, min(low, last)), (max(high, first), last)]

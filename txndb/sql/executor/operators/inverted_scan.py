@@ -11,7 +11,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, Values
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.plan.physical import Search
+from txndb.sql.plan.physical import InvertedSearch
 from txndb.txn.api import Lock
 
 TERMS_TRIED: Final = 8
@@ -26,7 +26,13 @@ class InvertedScan(Operator):
     __slots__ = ("fetcher", "index", "keep", "lock", "search", "table", "value", "whole")
 
     def __init__(
-        self, table: TableCodec, search: Search, value: Values, keep: Batch, lock: Lock, whole: Operator
+        self,
+        table: TableCodec,
+        search: InvertedSearch,
+        value: Values,
+        keep: Batch,
+        lock: Lock,
+        whole: Operator,
     ) -> None:
         self.fetcher = Fetcher()
         self.table = table

@@ -78,8 +78,8 @@ class HashJoin(Operator):
                 if rest:
                     yield rest
 
-    async def _hashed(self, x: ExecContext, right: Rows) -> Table:
-        table = Table(self.kind == "FULL", plain=self.condition is None and self.kind != "FULL")
+    async def _hashed(self, x: ExecContext, right: Rows) -> HashTable:
+        table = HashTable(self.kind == "FULL", plain=self.condition is None and self.kind != "FULL")
         for first in range(0, len(right), PAUSE_ROWS):
             piece = right[first : first + PAUSE_ROWS]
             table.add(piece, await x.call(self.right_key, piece))
@@ -87,7 +87,7 @@ class HashJoin(Operator):
         return table
 
     async def _probe(
-        self, x: ExecContext, table: Table, batch: Rows, keys: list[Any]
+        self, x: ExecContext, table: HashTable, batch: Rows, keys: list[Any]
     ) -> AsyncIterator[tuple[Rows, list[int]]]:
         """Yield the joined rows for a left batch, and the index of each one's left row."""
         if table.plain:
@@ -122,7 +122,7 @@ class HashJoin(Operator):
             yield out, places
 
     async def _probe_plain(
-        self, x: ExecContext, table: Table, batch: Rows, keys: list[Any]
+        self, x: ExecContext, table: HashTable, batch: Rows, keys: list[Any]
     ) -> AsyncIterator[Rows]:
         find, more = table.first.get, table.more
         padding = (None,) * self.right_width if self.kind == "LEFT" else None
@@ -197,7 +197,7 @@ class HashJoin(Operator):
         for ref in rights:
             given += await hold.read(ref)
         right = [row for _, _, row in given]
-        table = Table(self.kind == "FULL", plain=False)
+        table = HashTable(self.kind == "FULL", plain=False)
         for first in range(0, len(right), PAUSE_ROWS):
             table.add(
                 right[first : first + PAUSE_ROWS], [key for _, key, _ in given[first : first + PAUSE_ROWS]]
@@ -214,7 +214,7 @@ class HashJoin(Operator):
                 yield [turns], _unmatched(right, table.matched, self.left_width)
 
 
-class Table:
+class HashTable:
     """The hash table of right rows. With `plain`, only the keys decide a match, so it maps them to rows directly
     instead of to indexes."""
 

@@ -30,7 +30,7 @@ AT_ONCE: Final = 64
 LOOKS_MAX: Final = 20
 
 
-class Target:
+class LockedTable:
     """A table whose rows are locked, and the slots of their keys in an input row."""
 
     def __init__(self, target: LockTarget, slots: Sequence[int]) -> None:
@@ -70,7 +70,7 @@ class LockRows(Operator):
     def __init__(
         self,
         input_: Operator,
-        targets: Sequence[Target],
+        targets: Sequence[LockedTable],
         *,
         wanted: Callable[[Any, Sequence[Any], Any], Row] | None,
     ) -> None:
@@ -78,7 +78,7 @@ class LockRows(Operator):
         self.targets = targets
         self.wanted = wanted
 
-    def _to_claim(self, x: ExecContext) -> list[Target]:
+    def _to_claim(self, x: ExecContext) -> list[LockedTable]:
         """The tables whose scans do not lock their rows themselves."""
         return [
             target for target in self.targets if not target.nowait or (x.txn is not None and x.txn.no_wound)
@@ -103,7 +103,7 @@ class LockRows(Operator):
         return rows
 
     async def _look(
-        self, x: ExecContext, txn: Txn, targets: list[Target], count: int | None
+        self, x: ExecContext, txn: Txn, targets: list[LockedTable], count: int | None
     ) -> tuple[Rows, bool]:
         """Run the input once; return the rows that are now locked, and whether a chosen row had changed."""
         view = txn.unlocked_view(at_once=True)

@@ -28,7 +28,7 @@ from txndb.sql.types.core import BOOL
 Values = Iterator[Any]
 
 
-class Compiler(Protocol):
+class WindowCompiler(Protocol):
     """The part of the builder that compiles window functions."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
@@ -88,7 +88,7 @@ class Function:
 
     __slots__ = ("args", "call", "descending", "distances", "keep", "ranges", "wide")
 
-    def __init__(self, builder: Compiler, below: ph.Physical, call: WindowCall) -> None:
+    def __init__(self, builder: WindowCompiler, below: ph.Physical, call: WindowCall) -> None:
         frame = call.frame
         null = Const(BOOL, None)
         self.call = call

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
-from txndb.sql.session.advisory.held import Act, Call
+from txndb.sql.session.advisory.held import Act, LockRequest
 from txndb.sql.types.datetime.calendar import SECOND_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
 
@@ -35,9 +35,11 @@ def _name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
     return kind + b"".join(parts)
 
 
-def _taking(act: Act, *, shared: bool, of_transaction: bool) -> Callable[..., Any]:
+def _lock_function(act: Act, *, shared: bool, of_transaction: bool) -> Callable[..., Any]:
     def take(context: CatalogContext, *numbers: int) -> Any:
-        taken = wait(context.info.locks.serve(Call(act, _name(context, numbers), shared, of_transaction)))
+        taken = wait(
+            context.info.locks.serve(LockRequest(act, _name(context, numbers), shared, of_transaction))
+        )
         return "" if act == "take" else taken
 
     return take
@@ -72,6 +74,6 @@ def advisory_functions() -> list[CatalogFunction]:
         for shared in (False, True):
             suffix = "_shared" if shared else ""
             for name, act, of_transaction, result in _FUNCTIONS:
-                function = _taking(act, shared=shared, of_transaction=of_transaction)
+                function = _lock_function(act, shared=shared, of_transaction=of_transaction)
                 made.append(CatalogFunction(name + suffix, args, result, function, volatile=True))
     return made

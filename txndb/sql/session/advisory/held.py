@@ -3,8 +3,8 @@
 Invariants:
 1. A lock is stored in the cluster from before the acquiring function returns until it has been released as often as it
    was acquired, or the transaction that acquired it or the session has ended.
-2. A transaction during which the session held a lock commits within that lock's lease (`tenure`), even if the lock was
-   released earlier. A session is terminated if other sessions may have acquired its locks.
+2. A transaction during which the session held a lock commits within that lock's lease, even if the lock was released
+   earlier. A session is terminated if other sessions may have acquired its locks.
 3. The client learns of a transaction's end only after its locks were released, unless the cluster is unreachable.
 """
 
@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_error
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, SessionId, SessionLease
+from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionHost, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
 LOOK_AGAIN_S: Final = 1.0
@@ -28,7 +28,7 @@ HELD_MAX: Final = 10_000
 Act = Literal["take", "try", "free"]
 
 
-class Call(NamedTuple):
+class LockRequest(NamedTuple):
     """A request from an advisory lock function."""
 
     act: Act
@@ -37,11 +37,11 @@ class Call(NamedTuple):
     of_transaction: bool = False
 
 
-class Services(Protocol):
+class AdvisoryServices(Protocol):
     """The node services that advisory locks need."""
 
     @property
-    def locks(self) -> LockTable:
+    def locks(self) -> AdvisoryLockTable:
         """The stored locks."""
 
     @property
@@ -53,7 +53,7 @@ class Services(Protocol):
         """The node."""
 
 
-class Waiter:
+class AdvisoryWaiter:
     """A listener for the release of a lock."""
 
     def __init__(self) -> None:
@@ -67,7 +67,9 @@ class Waiter:
 class AdvisoryLocks:
     """The advisory locks that one session holds."""
 
-    def __init__(self, services: Services, info: SessionInfo, lock_wait_us: Callable[[], int]) -> None:
+    def __init__(
+        self, services: AdvisoryServices, info: SessionInfo, lock_wait_us: Callable[[], int]
+    ) -> None:
         self._lock_wait_us = lock_wait_us
         self._services = services
         self._info = info
@@ -76,12 +78,12 @@ class AdvisoryLocks:
         """The count of unreleased session-level acquisitions of each (name, shared)."""
         self._transaction: dict[tuple[bytes, bool], None] = {}
         """The locks that the transaction holds, in the order in which it first took them."""
-        self.tenure: SessionLease | None = None
+        self.advisory_lease: SessionLease | None = None
         """The lease under which the session holds its locks."""
         self._me: SessionId | None = None
         self._numbers: dict[tuple[bytes, bool], int] = {}
         """The acquisition number of each stored lock."""
-        self.taken_by_statement: list[Call] = []
+        self.taken_by_statement: list[LockRequest] = []
         """The session-level locks that the running statement has taken."""
         self._bounds_transaction = False
         """Whether the open transaction still needs the lease for its commit."""
@@ -94,12 +96,12 @@ class AdvisoryLocks:
 
     # --- function calls
 
-    async def serve(self, call: Call) -> bool:
+    async def serve(self, call: LockRequest) -> bool:
         """Acquire or release a lock as `call` requests."""
         self.must_hold()
         return await (self._free(call) if call.act == "free" else self._take(call))
 
-    async def take_back(self) -> None:
+    async def release_statement_locks(self) -> None:
         """Release the statement's session-level locks before a retry, which would acquire them again."""
         while self.taken_by_statement:
             call = self.taken_by_statement.pop()
@@ -108,12 +110,12 @@ class AdvisoryLocks:
 
     # --- acquiring
 
-    async def _take(self, call: Call) -> bool:
+    async def _take(self, call: LockRequest) -> bool:
         held = call.name, call.shared
         if held not in self._session and held not in self._transaction:
             if len(self._session) + len(self._transaction) >= HELD_MAX:
                 raise sql_error("53200", f"a session may hold at most {HELD_MAX} advisory locks")
-            if not await self._have(call, self._lock_wait_us()):
+            if not await self._try_store(call, self._lock_wait_us()):
                 return False
         if call.of_transaction:
             self._transaction[held] = None
@@ -125,12 +127,12 @@ class AdvisoryLocks:
         self.must_hold()  # the lease may have ended during the wait
         return True
 
-    async def _have(self, call: Call, lock_wait_us: int) -> bool:
+    async def _try_store(self, call: LockRequest, lock_wait_us: int) -> bool:
         """Store the lock and return whether it was acquired. An error or a cancel leaves nothing stored."""
         table = self._services.locks
         if self._me is None:
-            self.tenure = await table.join()
-            self._me = SessionId(self._services.host.node, self.tenure.number, self._info.backend_pid)
+            self.advisory_lease = await table.join()
+            self._me = SessionId(self._services.host.node, self.advisory_lease.number, self._info.backend_pid)
         me, number = self._me, table.new_number()
         holder = Holder(me, call.shared, number, self._services.host.incarnation)
         waits = call.act == "take"
@@ -141,24 +143,24 @@ class AdvisoryLocks:
             if waits or free:
                 self._numbers[call.name, call.shared] = number
                 return True
-            self._let_go()
+            self._release_lease()
             return False
         except BaseException as error:
-            leaving = table.give_back([(call.name, number)])
+            leaving = table.release_locks([(call.name, number)])
             if waits:
                 self._services.host.spawn(table.forget_wait(me), "advisory locks")
-            self._let_go()
+            self._release_lease()
             if isinstance(
                 error, LockTimeoutError | SqlError
             ):  # leave the queue before the client sees the error
                 await asyncio.shield(leaving)
             raise
 
-    async def _wait(self, call: Call, holder: Holder, lock_wait_us: int) -> None:
+    async def _wait(self, call: LockRequest, holder: Holder, lock_wait_us: int) -> None:
         table, notifications = self._services.locks, self._services.notifications
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
-        waiter, waited = Waiter(), False
+        waiter, waited = AdvisoryWaiter(), False
         self.wanted = call.name, call.shared
         notifications.begin(NO_DATABASE, call.name.hex(), waiter)
         try:
@@ -175,7 +177,7 @@ class AdvisoryLocks:
                     async with asyncio.timeout(min(left_s, LOOK_AGAIN_S)):
                         await waiter.free.wait()
                 except TimeoutError:
-                    if await table.must_give_way(holder.session, in_the_way):
+                    if await table.is_deadlock_victim(holder.session, in_the_way):
                         raise sql_error("40P01", "deadlock detected") from None
                 txn = self._info.running.txn if self._info.running is not None else None
                 if txn is not None:
@@ -186,7 +188,7 @@ class AdvisoryLocks:
 
     # --- releasing
 
-    async def _free(self, call: Call) -> bool:
+    async def _free(self, call: LockRequest) -> bool:
         held = call.name, call.shared
         count = self._session.get(held, 0)
         if not count:
@@ -198,8 +200,8 @@ class AdvisoryLocks:
             return True
         del self._session[held]
         if held not in self._transaction:
-            self._keep_bound()
-            await asyncio.shield(self._give_back([held]))
+            self._keep_commit_deadline()
+            await asyncio.shield(self._release_locks([held]))
         return True
 
     async def free_all(self) -> str:
@@ -207,25 +209,25 @@ class AdvisoryLocks:
         held = [one for one in self._session if one not in self._transaction]
         self._session.clear()
         if held:
-            self._keep_bound()
-            await asyncio.shield(self._give_back(held))
+            self._keep_commit_deadline()
+            await asyncio.shield(self._release_locks(held))
         return ""
 
-    def _keep_bound(self) -> None:
+    def _keep_commit_deadline(self) -> None:
         """Make the open transaction commit within the lease, although it is releasing a lock."""
         block = self._info.running
         if block is not None and block.txn is not None and block.lease is not None:
             block.locks, self._bounds_transaction = self, True
 
-    def _give_back(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
-        owed = self._services.locks.give_back([(one[0], self._numbers.pop(one)) for one in held])
-        self._let_go()
+    def _release_locks(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
+        owed = self._services.locks.release_locks([(one[0], self._numbers.pop(one)) for one in held])
+        self._release_lease()
         return owed
 
-    def _let_go(self) -> None:
+    def _release_lease(self) -> None:
         """Give up the lease if the session no longer needs it."""
         if self._me is not None and not (self._session or self._transaction or self._bounds_transaction):
-            self._me = self.tenure = None
+            self._me = self.advisory_lease = None
             self._services.locks.leave()
 
     def mark(self) -> int:
@@ -236,12 +238,12 @@ class AdvisoryLocks:
         """Release the locks that the transaction has taken since `mark`. Returns what to await until they are free."""
         undone = [self._transaction.popitem()[0] for _ in range(len(self._transaction) - mark)]
         held = [one for one in undone if one not in self._session]
-        return self._give_back(held) if held else None
+        return self._release_locks(held) if held else None
 
     def end_transaction(self) -> Awaitable[Any] | None:
         """Release all of the transaction's locks. Returns what to await until they are free."""
         self._bounds_transaction = False
-        self._let_go()
+        self._release_lease()
         return self.rollback_to(0)
 
     def close(self) -> None:
@@ -254,7 +256,7 @@ class AdvisoryLocks:
 
     def must_hold(self) -> None:
         """Terminate the session if its lease has expired, because other sessions may now hold its locks."""
-        if self.tenure is not None and self._services.locks.is_over(self.tenure):
+        if self.advisory_lease is not None and self._services.locks.is_over(self.advisory_lease):
             raise SessionTimeoutError(
                 "57P01",
                 "terminating connection: its advisory locks were lost",

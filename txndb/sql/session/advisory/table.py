@@ -6,7 +6,7 @@
 | TENURES + node | until when the locks of that node's sessions are valid |
 | WAITS + session | the lock that it waits for |
 
-A node whose sessions hold advisory locks renews its lease (its "tenure" row) every few seconds. A dead node's locks are
+A node whose sessions hold advisory locks renews its lease every few seconds. A dead node's locks are
 free once its lease expires or it starts a new one.
 
 Invariants:
@@ -36,9 +36,9 @@ from txndb.txn.run import run
 from txndb.versions import Since
 
 LOCKS: Final = CLUSTER + b"advisory\0lock\0"
-TENURES: Final = CLUSTER + b"advisory\0node\0"
+LEASE_PREFIX: Final = CLUSTER + b"advisory\0node\0"
 WAITS: Final = CLUSTER + b"advisory\0wait\0"
-TENURE_US: Final = 12_000_000
+LEASE_US: Final = 12_000_000
 RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
 """A lease with less time left is renewed before use, because it is not renewed while no lock is held."""
@@ -69,7 +69,7 @@ class SessionId(NamedTuple):
     """The identity of a session under one lease."""
 
     node: int
-    tenure: int
+    lease_number: int
     process_id: int
 
 
@@ -93,7 +93,7 @@ class LockRow(msgspec.Struct, frozen=True, array_like=True):
     """The waiting sessions, oldest first. Earlier releases ignore this field, so it is used from cluster version 4."""
 
 
-class TenureRow(msgspec.Struct, frozen=True, array_like=True):
+class SessionLeaseRow(msgspec.Struct, frozen=True, array_like=True):
     """A node's stored lease: its number and its expiration timestamp."""
 
     number: int
@@ -102,7 +102,7 @@ class TenureRow(msgspec.Struct, frozen=True, array_like=True):
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_lock: Final = msgspec.msgpack.Decoder(LockRow).decode
-_decode_tenure: Final = msgspec.msgpack.Decoder(TenureRow).decode
+_decode_lease: Final = msgspec.msgpack.Decoder(SessionLeaseRow).decode
 
 
 def session_key(session: SessionId) -> bytes:
@@ -124,11 +124,11 @@ class SessionLease:
 class CommitDeadline:
     """The valid commit timestamps under both a catalog lease and the session's advisory lock lease."""
 
-    __slots__ = ("_lease", "_tenure")
+    __slots__ = ("_lease", "_session_lease")
 
-    def __init__(self, lease: Validity, tenure: SessionLease) -> None:
+    def __init__(self, lease: Validity, session_lease: SessionLease) -> None:
         self._lease = lease
-        self._tenure = tenure
+        self._session_lease = session_lease
 
     @property
     def not_before(self) -> Timestamp:
@@ -138,71 +138,71 @@ class CommitDeadline:
     @property
     def not_after(self) -> Timestamp:
         """The end of the lease that expires first."""
-        return min(self._lease.not_after, self._tenure.not_after)
+        return min(self._lease.not_after, self._session_lease.not_after)
 
 
-class LockTable:
-    """A node's access to the stored locks. `tell` wakes a lock's waiters on every node."""
+class AdvisoryLockTable:
+    """A node's access to the stored locks. `on_release` wakes a lock's waiters on every node."""
 
     def __init__(
-        self, kv: KV, host: SessionHost, wall_us: Callable[[], int], tell: Callable[[bytes], None]
+        self, kv: KV, host: SessionHost, wall_us: Callable[[], int], on_release: Callable[[bytes], None]
     ) -> None:
         self._kv = kv
         self._host = host
         self._wall_us = wall_us
-        self._tell = tell
-        self._tenure: SessionLease | None = None
+        self._on_release = on_release
+        self._lease: SessionLease | None = None
         self._beginning = asyncio.Lock()
         self._users = 0
         """The number of sessions that hold locks or are acquiring one."""
-        self._unpaid: dict[int, list[tuple[bytes, int]]] = {}
+        self._undeleted: dict[int, list[tuple[bytes, int]]] = {}
         """Released locks that may still be stored, as (name, acquisition number)."""
         self._numbers = count(1)
         self._keeper: asyncio.Task[Any] | None = None
 
     # --- leases
 
-    def is_over(self, tenure: SessionLease) -> bool:
+    def is_over(self, lease: SessionLease) -> bool:
         """Return whether the lease has expired, so that other sessions may hold its locks."""
-        return self._left_us(tenure) <= 0
+        return self._left_us(lease) <= 0
 
-    def _left_us(self, tenure: SessionLease) -> int:
-        return physical_us(tenure.not_after) - self._wall_us()
+    def _left_us(self, lease: SessionLease) -> int:
+        return physical_us(lease.not_after) - self._wall_us()
 
     async def join(self) -> SessionLease:
         """Add a session to the node's lease and return the lease. The caller must call `leave` later."""
         self._users += 1
         try:
             async with self._beginning:
-                if self._tenure is None or self._left_us(self._tenure) < JOINING_LEFT_US:
-                    self._tenure = await self._renewed(self._tenure)
+                if self._lease is None or self._left_us(self._lease) < JOINING_LEFT_US:
+                    self._lease = await self._renewed(self._lease)
         except BaseException:
             self._users -= 1
             raise
         if self._keeper is None or self._keeper.done():
             self._keeper = self._host.spawn(self._keep(), "advisory locks")
-        return self._tenure
+        return self._lease
 
     def leave(self) -> None:
         """Remove a session that no longer holds locks from the lease."""
         self._users -= 1
 
-    async def _renewed(self, tenure: SessionLease | None) -> SessionLease:
-        """Extend `tenure`, or start a new lease if it is None or expired."""
-        key = TENURES + self._host.node.to_bytes(4, "big")
+    async def _renewed(self, lease: SessionLease | None) -> SessionLease:
+        """Extend `lease`, or start a new lease if it is None or expired."""
+        key = LEASE_PREFIX + self._host.node.to_bytes(4, "big")
 
         async def renew(txn: Txn) -> SessionLease:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
-            found = None if data is None else _decode_tenure(data)
-            end = make_timestamp(physical_us(txn.start) + TENURE_US)
-            goes_on = tenure is not None and found is not None and found.number == tenure.number and found.end
-            if tenure is not None and goes_on and txn.start < tenure.not_after:
-                txn.put(key, _encode(TenureRow(tenure.number, end)))
+            found = None if data is None else _decode_lease(data)
+            end = make_timestamp(physical_us(txn.start) + LEASE_US)
+            goes_on = lease is not None and found is not None and found.number == lease.number and found.end
+            if lease is not None and goes_on and txn.start < lease.not_after:
+                txn.put(key, _encode(SessionLeaseRow(lease.number, end)))
                 await txn.commit()
-                tenure.not_after = end
-                return tenure
+                lease.not_after = end
+                return lease
             number = 1 if found is None else found.number + 1
-            txn.put(key, _encode(TenureRow(number, end)))
+            txn.put(key, _encode(SessionLeaseRow(number, end)))
             await txn.commit()
             return SessionLease(number, end)
 
@@ -210,18 +210,18 @@ class LockTable:
 
     async def _keep(self) -> None:
         """Renew the lease and retry failed releases while there are lock holders or pending releases."""
-        while self._users or self._unpaid:
-            await asyncio.sleep(TRY_AGAIN_S if self._unpaid else RENEW_S)
+        while self._users or self._undeleted:
+            await asyncio.sleep(TRY_AGAIN_S if self._undeleted else RENEW_S)
             with suppress(*_FOR_NOW):  # retry in the next round; the lease expires by itself
                 await self.keep_up()
 
     async def keep_up(self) -> None:
         """Renew the lease and retry pending releases."""
-        if self._tenure is not None and not self.is_over(self._tenure):
+        if self._lease is not None and not self.is_over(self._lease):
             async with self._beginning:
-                self._tenure = await self._renewed(self._tenure)
-        for debt in list(self._unpaid):
-            await self._pay(debt)
+                self._lease = await self._renewed(self._lease)
+        for debt in list(self._undeleted):
+            await self._delete_released(debt)
 
     # --- locks
 
@@ -271,30 +271,30 @@ class LockTable:
         it."""
         gone: list[Holder] = []
         for node in sorted({h.session.node for h in holders}):
-            key = TENURES + node.to_bytes(4, "big")
+            key = LEASE_PREFIX + node.to_bytes(4, "big")
             (data,) = await txn.get([key])
-            tenure = None if data is None else _decode_tenure(data)
-            if tenure is not None and tenure.end <= txn.start:
-                if tenure.end:
-                    txn.put(key, _encode(TenureRow(tenure.number, Timestamp(0))))
-                tenure = None
-            number = -1 if tenure is None else tenure.number
-            gone += [h for h in holders if h.session.node == node and h.session.tenure != number]
+            lease = None if data is None else _decode_lease(data)
+            if lease is not None and lease.end <= txn.start:
+                if lease.end:
+                    txn.put(key, _encode(SessionLeaseRow(lease.number, Timestamp(0))))
+                lease = None
+            number = -1 if lease is None else lease.number
+            gone += [h for h in holders if h.session.node == node and h.session.lease_number != number]
         return gone
 
-    def give_back(self, taken: list[tuple[bytes, int]]) -> Awaitable[Any]:
+    def release_locks(self, taken: list[tuple[bytes, int]]) -> Awaitable[Any]:
         """Release stored locks, given as (name, acquisition number). A release that fails now is retried later."""
         debt = self.new_number()
-        self._unpaid[debt] = taken
+        self._undeleted[debt] = taken
 
-        async def pay() -> None:
+        async def delete_released() -> None:
             with suppress(*_FOR_NOW):  # `_keep` retries it
-                await self._pay(debt)
+                await self._delete_released(debt)
 
-        return self._host.spawn(pay(), "giving back advisory locks")
+        return self._host.spawn(delete_released(), "giving back advisory locks")
 
-    async def _pay(self, debt: int) -> None:
-        taken = self._unpaid.get(debt)
+    async def _delete_released(self, debt: int) -> None:
+        taken = self._undeleted.get(debt)
         if taken is None:
             return
 
@@ -320,9 +320,9 @@ class LockTable:
             return wanted
 
         wanted = await run(self._kv, free)
-        self._unpaid.pop(debt, None)
+        self._undeleted.pop(debt, None)
         for name in wanted:
-            self._tell(name)
+            self._on_release(name)
 
     def _is_mine(self, holder: Holder) -> bool:
         return holder.session.node == self._host.node and holder.incarnation == self._host.incarnation
@@ -339,7 +339,7 @@ class LockTable:
         except TxndbError:
             return  # the stale record only names a waiter that holds nothing
 
-    async def must_give_way(self, me: SessionId, in_the_way: Sequence[SessionId]) -> bool:
+    async def is_deadlock_victim(self, me: SessionId, in_the_way: Sequence[SessionId]) -> bool:
         """Return whether `me` is in a deadlock and is its victim, the session with the highest id in the cycle."""
         view = self._kv.snapshot()
         ways = [(session, me) for session in in_the_way]

@@ -68,7 +68,7 @@ async def query_timestamp(
     return _not_below(oldest, await services.admin.control.newest_follower_ts(spans), services)
 
 
-def leaves_choice(node: ast.Expr) -> bool:
+def allows_later_timestamp(node: ast.Expr) -> bool:
     """Whether the expression also allows any later timestamp (`with_max_staleness`)."""
     return _is_call(node, "with_max_staleness", 1)
 

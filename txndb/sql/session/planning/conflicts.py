@@ -31,7 +31,7 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
                 values = ()  # a span boundary, or only a key prefix
             if index.classes or any(key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042):
                 values = ()  # the key does not encode the values themselves
-            if not info.authority(catalog).may_see(table, index.columns):
+            if not info.acl_checker(catalog).may_see(table, index.columns):
                 values = ()
             names = ", ".join(c.name for c in columns[: len(values)])
             texts = ", ".join(

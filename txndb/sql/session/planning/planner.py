@@ -30,11 +30,11 @@ from txndb.sql.session.services import PLAN_TEXT_LIGHT
 from txndb.sql.types.core import names_objects
 
 
-def must_fit(columns: tuple[ColumnInfo, ...] | None, told: tuple[ColumnInfo, ...] | None) -> None:
-    """Raise 0A000 unless `columns` have the same names and types as `told`, the columns that were described to the
-    client. Their source tables may differ."""
-    if columns != told and [(c.name, c.type_oid, c.typmod) for c in columns or ()] != [
-        (c.name, c.type_oid, c.typmod) for c in told or ()
+def must_fit(columns: tuple[ColumnInfo, ...] | None, described: tuple[ColumnInfo, ...] | None) -> None:
+    """Raise 0A000 unless `columns` have the same names and types as those `described` to the client.
+    Their source tables may differ."""
+    if columns != described and [(c.name, c.type_oid, c.typmod) for c in columns or ()] != [
+        (c.name, c.type_oid, c.typmod) for c in described or ()
     ]:
         raise sql_error("0A000", PLAN_CHANGED)
 
@@ -47,14 +47,14 @@ def columns_of(found: Executable) -> tuple[ColumnInfo, ...] | None:
     return infos
 
 
-def promised_columns(found: Executable, source: Source) -> tuple[ColumnInfo, ...] | None:
+def check_described_columns(found: Executable, source: Source) -> tuple[ColumnInfo, ...] | None:
     """Return the result columns that were described to the client, or raise 0A000 if they have changed. This is checked
     before the statement runs, so that the client can prepare and run it again."""
-    columns, told = columns_of(found), source.told
-    if told is None or told is columns:
+    columns, described = columns_of(found), source.described_columns
+    if described is None or described is columns:
         return columns
-    must_fit(columns, told)
-    return told
+    must_fit(columns, described)
+    return described
 
 
 def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
@@ -106,21 +106,28 @@ class Planner:
 
     def _key(self, source: Source) -> tuple[Any, ...]:
         info = self._context.info
-        return source.text, source.kinds, info.database_id, info.database, info.search_path, info.rights_key
+        return (
+            source.text,
+            source.kinds,
+            info.database_id,
+            info.database,
+            info.search_path,
+            info.privileges_key,
+        )
 
-    def _kept(self, catalog: Catalog, source: Source) -> Executable | None:
+    def _cached_plan(self, catalog: Catalog, source: Source) -> Executable | None:
         if source.variables is not None:
             return None
         found: Executable | None = self._services.plans.get(self._key(source))
         return found if found is not None and found.inputs.unchanged_in(catalog) else None
 
-    def kept(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
+    def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """Like `planned`, but return None unless a cached plan can run at once."""
         catalog = block.bound()
-        found = self._kept(catalog, source) if catalog is not None else None
+        found = self._cached_plan(catalog, source) if catalog is not None else None
         if catalog is None or found is None or found.plan.wants_constants or not may_run(found, block):
             return None
-        self._context.look_into(catalog, block)
+        self._context.use_catalog(catalog, block)
         return catalog, found
 
     async def planned(self, source: Source, block: Block) -> tuple[Catalog, Executable]:
@@ -138,7 +145,7 @@ class Planner:
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
         """Return the cached or newly compiled plan of a query or DML statement, and add its read set to `block`. Raises
         `CatalogOutdatedError` if the block's lease no longer allows that."""
-        found = self._kept(catalog, source)
+        found = self._cached_plan(catalog, source)
         if found is None:
             plan, uses, statement = self._plan(catalog, source, block)
             untracked = statement.catalog.tracking(None)
@@ -155,11 +162,11 @@ class Planner:
             )
             self.keep(source, found)
         if found.plan.wants_constants and source.literals and source.sql:
-            source.put_back(self._services)
+            source.restore_literals(self._services)
             return self.executable(catalog, source, block)
         block.use(found.uses)
         # Also for a plan made by another session: literals may name relations.
-        self._context.look_into(catalog, block)
+        self._context.use_catalog(catalog, block)
         return found
 
     def keep(self, source: Source, found: Executable) -> None:

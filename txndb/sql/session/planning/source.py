@@ -27,6 +27,7 @@ class Source:
     __slots__ = (
         "absent_params",
         "client_params",
+        "described_columns",
         "empty",
         "kinds",
         "literals",
@@ -37,7 +38,6 @@ class Source:
         "plan",
         "sql",
         "text",
-        "told",
         "variables",
     )
 
@@ -67,10 +67,10 @@ class Source:
         """The variables of a function's statement (`binder.variables`), whose plan only the function caches."""
         self.sql = ""
         """The client's original text, if literals were lifted from it."""
-        self.told: tuple[ColumnInfo, ...] | None = None
+        self.described_columns: tuple[ColumnInfo, ...] | None = None
         """The result columns that were described to the client, if any."""
 
-    def put_back(self, services: SqlServices) -> None:
+    def restore_literals(self, services: SqlServices) -> None:
         """Put the lifted literals back into the statement, for this and later executions."""
         whole = make_source(services, self.sql, lift=False)
         if len(self.sql) <= NORMALIZED_CHARS:

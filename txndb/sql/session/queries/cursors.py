@@ -42,8 +42,8 @@ class Cursor:
         "depth",
         "first",
         "hold",
-        "kept",
         "made_us",
+        "persisted",
         "place",
         "rows",
         "scroll",
@@ -68,7 +68,7 @@ class Cursor:
         """How many savepoints were open at DECLARE."""
         self.hold = hold
         """Whether it outlives the commit of its transaction."""
-        self.kept = False
+        self.persisted = False
         """Whether the cursor has outlived its transaction."""
         self.broken = False
         """Whether the query failed or was interrupted, so that only CLOSE is allowed."""
@@ -192,14 +192,14 @@ class Cursor:
     async def keep(self) -> None:
         """Materialize a WITH HOLD cursor before its transaction commits."""
         await self._read(None)
-        self.kept, self.depth = True, 0
+        self.persisted, self.depth = True, 0
 
     async def close(self) -> None:
         """End the query."""
         stream, self.stream = self.stream, None
         if isinstance(stream, AsyncGenerator):
             await stream.aclose()
-        if self.kept and stream is not None:
+        if self.persisted and stream is not None:
             self.block.release()  # the cursor owns this snapshot
 
 
@@ -255,5 +255,5 @@ async def close(cursors: dict[str, Cursor], name: str) -> None:
 async def materialize_all(cursors: dict[str, Cursor]) -> None:
     """Materialize the open cursors before a transaction writes."""
     for cursor in cursors.values():
-        if not cursor.broken and not cursor.kept:
+        if not cursor.broken and not cursor.persisted:
             await cursor.settle()

@@ -27,7 +27,7 @@ class OpenQueries:
     def close_portal(self, name: str) -> None:
         """Forget a portal, or a cursor; no error if there is none."""
         cursor = self.cursors.pop(name, None)
-        if cursor is not None and cursor.kept:
+        if cursor is not None and cursor.persisted:
             cursor.block.release()
         portal = self.portals.pop(name, None)
         if portal is not None and portal.own_block:
@@ -44,12 +44,12 @@ class OpenQueries:
         """Drop the portals and cursors that end with the transaction."""
         for name in list(self.portals):
             self.close_portal(name)
-        self.cursors = {name: cursor for name, cursor in self.cursors.items() if cursor.kept}
+        self.cursors = {name: cursor for name, cursor in self.cursors.items() if cursor.persisted}
 
     async def keep_held(self) -> None:
         """Materialize WITH HOLD cursors before the transaction commits."""
         for cursor in self.cursors.values():
-            if cursor.hold and not cursor.kept and not cursor.broken:
+            if cursor.hold and not cursor.persisted and not cursor.broken:
                 await cursor.keep()
 
     async def close_cursors(self) -> None:

@@ -33,11 +33,11 @@ class PreparedStatement:
         """Record the parameter types and result columns that planning found."""
         self.param_types = self.source.param_types = param_types
         self.param_oids = self.source.kinds = tuple(t.oid for t in param_types)
-        self.tell(columns)
+        self.set_described(columns)
 
-    def tell(self, columns: tuple[ColumnInfo, ...] | None) -> None:
+    def set_described(self, columns: tuple[ColumnInfo, ...] | None) -> None:
         """Record the columns described to the client. Later results must match them."""
-        self.columns = self.source.told = columns
+        self.columns = self.source.described_columns = columns
 
 
 class PreparedStatements:

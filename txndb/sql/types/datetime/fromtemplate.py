@@ -48,7 +48,7 @@ def _refuse(message: str, detail: str = "") -> NoReturn:
     raise sql_error("22007", message, detail=detail)
 
 
-class Reading:
+class TemplateFields:
     """The fields parsed from a text. With `exact`, as in JSON paths, the text must match the whole template."""
 
     def __init__(self, text: str, template: str, *, exact: bool = False) -> None:
@@ -217,11 +217,11 @@ class Reading:
 
 
 def to_date(text: str, template: str) -> int:
-    return calendar.checked_date(Reading(text, template).days())
+    return calendar.checked_date(TemplateFields(text, template).days())
 
 
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
     """to_timestamp(text, template); without an offset, in the session's zone."""
-    found = Reading(text, template)
+    found = TemplateFields(text, template)
     local, east = found.days() * DAY_US + found.time_us(), found.offset()
     return calendar.from_zone(local, ctx.zone) if east is None else calendar.checked(local - east * SECOND_US)

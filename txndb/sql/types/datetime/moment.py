@@ -60,7 +60,7 @@ def read_offset(text: str) -> int | None:
     return (hour * 3600 + minute * 60 + second) * (1 if found[1] == "+" else -1)
 
 
-class Moment:
+class ParsedDateTime:
     """The fields parsed from one text. With `clock`, only the time of day is needed and the date may be missing."""
 
     def __init__(self, text: str, what: str, order: str, *, clock: bool = False) -> None:

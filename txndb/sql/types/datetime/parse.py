@@ -1,4 +1,4 @@
-"""Literals of DATE, TIMESTAMP and TIMESTAMPTZ. ISO forms take one regular expression; all others, `Moment`."""
+"""Literals of DATE, TIMESTAMP and TIMESTAMPTZ. ISO forms take one regular expression; all others, `ParsedDateTime`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
-from txndb.sql.types.datetime.moment import RELATIVE_DAYS, Moment
+from txndb.sql.types.datetime.moment import RELATIVE_DAYS, ParsedDateTime
 from txndb.sql.types.zonenames import CHANGING
 from txndb.sql.types.zones import Zone
 
@@ -40,7 +40,7 @@ def parse_date(text: str, ctx: EvalContext) -> int:
         year, month, day = int(match[1]), int(match[2]), int(match[3])
         if year and 1 <= month <= 12 and 1 <= day <= calendar.month_days(year, month):
             return calendar.days_of(year, month, day)
-    moment = Moment(text, "date", ctx.styles.order)
+    moment = ParsedDateTime(text, "date", ctx.styles.order)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_DAYS
     if moment.special:
@@ -76,7 +76,7 @@ def parse_timestamp(text: str, ctx: EvalContext) -> int:
         local = _iso_fields(match)
         if local is not None:
             return local
-    moment = Moment(text, "timestamp", ctx.styles.order)
+    moment = ParsedDateTime(text, "timestamp", ctx.styles.order)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
     if moment.special:
@@ -95,7 +95,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
                 offset = int(match[10]) * 3600 + int(match[11] or 0) * 60
                 return local + (offset if match[9] == "-" else -offset) * SECOND_US
             return local if match[8] else local - ctx.zone.offset_of_local(local) * SECOND_US
-    moment = Moment(text, "timestamp with time zone", ctx.styles.order)
+    moment = ParsedDateTime(text, "timestamp with time zone", ctx.styles.order)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
     if moment.special == "now":
@@ -113,7 +113,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
 
 def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
     """The time of day and the offset in seconds east, None without one, of a TIME or TIMETZ literal."""
-    moment = Moment(text, what, ctx.styles.order, clock=True)
+    moment = ParsedDateTime(text, what, ctx.styles.order, clock=True)
     if moment.special == "now":
         return _special_local("now", ctx) % DAY_US, None
     if moment.special or moment.time_us is None:

@@ -18,7 +18,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import pathtimes
 from txndb.sql.types.json.pathtext import Node, like_regex, parse
-from txndb.sql.types.json.pathtimes import When
+from txndb.sql.types.json.pathtimes import PathDateTime
 from txndb.sql.types.json.scalars import KINDS
 from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.numeric import decimals
@@ -35,7 +35,7 @@ def _kind(value: Any) -> str:
         return "null"
     if isinstance(value, bool):
         return "boolean"
-    return value.kind if type(value) is When else KINDS.get(type(value), "number")
+    return value.kind if type(value) is PathDateTime else KINDS.get(type(value), "number")
 
 
 class _Place(NamedTuple):
@@ -320,7 +320,7 @@ def _double(value: Any, kind: str) -> Any:
 
 
 def _compare(sign: str, a: Any, b: Any, ctx: EvalContext | None) -> bool | None:
-    if type(a) is type(b) is When:
+    if type(a) is type(b) is PathDateTime:
         keys = pathtimes.order_keys(a, b, ctx)
         return None if keys is None else bool(_TESTS[sign](*keys))
     kind, other = _kind(a), _kind(b)
@@ -353,7 +353,7 @@ def _run(
     found = []
     try:
         for item in run.values(tree, run.root):
-            found.append(str(item) if type(item) is When else item)
+            found.append(str(item) if type(item) is PathDateTime else item)
             if any_ and run.lax:
                 break
     except SqlError as error:

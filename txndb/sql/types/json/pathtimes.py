@@ -9,7 +9,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
-from txndb.sql.types.datetime.fromtemplate import Reading
+from txndb.sql.types.datetime.fromtemplate import TemplateFields
 
 _CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
 _ISO: Final = (
@@ -23,7 +23,7 @@ _ISO: Final = (
 )
 
 
-class When(NamedTuple):
+class PathDateTime(NamedTuple):
     """A date, a time of day and an offset in seconds east, each of which may be missing."""
 
     days: int | None
@@ -45,7 +45,7 @@ class When(NamedTuple):
         return f"{date}{date and time and 'T'}{time}{zone} {era}".rstrip()
 
 
-def read(text: str, template: str | None) -> When:
+def read(text: str, template: str | None) -> PathDateTime:
     """Parse a string by the template, or as ISO 8601 without one."""
     if template is None:
         for usual in _ISO:
@@ -53,15 +53,15 @@ def read(text: str, template: str | None) -> When:
                 return read(text, usual)
         hint = "Use a datetime template argument to specify the input data format."
         raise sql_error("22031", f'datetime format is not recognized: "{text}"', hint=hint)
-    found = Reading(text, template, exact=True)
+    found = TemplateFields(text, template, exact=True)
     dated, timed = found.fields.keys() - _CLOCK - {"TZH", "TZM"}, found.fields.keys() & _CLOCK
     if not timed and (not dated or found.offset() is not None):
         raise sql_error("22007", "datetime format is not timed")
     days = calendar.checked_date(found.days()) if dated else None
-    return When(days, found.time_us() if timed else None, found.offset())
+    return PathDateTime(days, found.time_us() if timed else None, found.offset())
 
 
-def order_keys(a: When, b: When, ctx: EvalContext | None) -> list[tuple[int, int]] | None:
+def order_keys(a: PathDateTime, b: PathDateTime, ctx: EvalContext | None) -> list[tuple[int, int]] | None:
     """Return comparison keys for both values, or None if only one has a date. `ctx` supplies a missing zone."""
     if (a.days is None) != (b.days is None):
         return None

@@ -22,7 +22,7 @@ from txndb.encoding.keys import encode_bool, encode_decimal, encode_int, encode_
 from txndb.errors import sql_error
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 
-KEPT_CHARACTERS_MAX: Final = 10_000
+CACHED_CHARACTERS_MAX: Final = 10_000
 """The parsed form of shorter values is cached."""
 _ZERO_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 
@@ -87,7 +87,7 @@ def _check_escapes(text: str, made: str) -> None:
 
 def load(text: str) -> Any:
     """Parse a JSONB text into Python objects."""
-    return _kept(text) if len(text) < KEPT_CHARACTERS_MAX else _load(text)
+    return _kept(text) if len(text) < CACHED_CHARACTERS_MAX else _load(text)
 
 
 _kept: Final = lru_cache(maxsize=512)(_load)

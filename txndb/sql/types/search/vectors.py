@@ -148,7 +148,7 @@ def of_weights(value: str, letters: list[str]) -> str:
     return make(entry for entry in kept if entry[1])
 
 
-def without(value: str, lexemes: list[str]) -> str:
+def delete_lexemes(value: str, lexemes: list[str]) -> str:
     """ts_delete."""
     return make(entry for entry in load(value).items() if entry[0] not in lexemes)
 

@@ -45,7 +45,7 @@ def _replacement(template: str) -> tuple[str | int, ...]:
     return tuple(parts)
 
 
-def _filled(template: tuple[str | int, ...], found: Match) -> str:
+def _expand_template(template: tuple[str | int, ...], found: Match) -> str:
     """The replacement of one match; a group that took no part or does not exist is empty."""
     if len(template) == 1 and isinstance(template[0], str):
         return template[0]
@@ -62,7 +62,7 @@ def regexp_replace(value: str, pattern: str, replacement: str, flags: str = "") 
     at = length = 0
     for found in find_all(value, pattern, flags):
         start, end = found.span()
-        new = _filled(template, found)
+        new = _expand_template(template, found)
         out += (value[at:start], new)
         at = end
         length += len(new)
@@ -129,7 +129,7 @@ def regexp_replace_from(
     at = 0
     for number, found in enumerate(find_all(value, pattern, flags.replace("g", ""), start - 1), 1):
         if count in (0, number):
-            out += (value[at : found.start()], _filled(template, found))
+            out += (value[at : found.start()], _expand_template(template, found))
             at = found.end()
         if number == count:
             break
