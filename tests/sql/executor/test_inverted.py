@@ -67,7 +67,7 @@ def test_as_a_scan(how):
 
 def test_stored_keys_stay_what_they_are():
     columns = tuple(ColumnDesc(at, f"c{at}", oid) for at, oid in enumerate((23, 3802, 1007, 25)))
-    index = IndexDesc(2, "i", (1, 2, 3), (False,) * 3, classes=("jsonb_ops", "array_ops", "gin_trgm_ops"))
+    index = IndexDesc(2, "i", (1, 2, 3), (False,) * 3, opclasses=("jsonb_ops", "array_ops", "gin_trgm_ops"))
     table = TableDesc(100, 1, 1, "t", columns, 4, IndexDesc(1, "p", (0,), (False,), True), True, (index,))
     keys = TableCodec(table).inverted[0].keys((7, '{"a": [1.5]}', [3], "Abä"))
     assert [key.hex() for key in keys] == [

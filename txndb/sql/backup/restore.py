@@ -86,20 +86,20 @@ class RestoreJob:
             async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
                 await writer.flush()
                 await self._copy(c, moved)
-        floor = await self._advance_rowid_counter(c)
+        min_rowid = await self._advance_rowid_counter(c)
         for one in made:
             if (counter := self._system.get(sequence_key(one.id))) is not None:
                 c.txn.put(sequence_key(ids[one.id]), counter)
-        c.apply([_with_min_rowid(renumbered(one, lambda i: ids.get(i, i)), floor) for one in made])
+        c.apply([_with_min_rowid(renumbered(one, lambda i: ids.get(i, i)), min_rowid) for one in made])
         store_changes(c, before)
 
     async def _advance_rowid_counter(self, c: DdlContext) -> int:
         """Advance the cluster's row id counter past the backup's row ids, and return the first id beyond them."""
-        floor = decode_counter(self._system[ROWID_KEY]) if ROWID_KEY in self._system else 0
-        behind = floor - await take_block(c.kv, ROWID_KEY, 0, 1)
+        min_rowid = decode_counter(self._system[ROWID_KEY]) if ROWID_KEY in self._system else 0
+        behind = min_rowid - await take_block(c.kv, ROWID_KEY, 0, 1)
         if behind > 0:
             await take_block(c.kv, ROWID_KEY, behind, 1)
-        return floor
+        return min_rowid
 
     def _layers(self, indexes: Collection[Index]) -> list[tuple[Manifest, set[Index]]]:
         """Return the indexes to read from each backup. An index is read from its last full copy onward."""
@@ -135,7 +135,9 @@ class RestoreJob:
             progress.parts_done += 1
 
 
-def _with_min_rowid(one: Descriptor, floor: int) -> Descriptor:
+def _with_min_rowid(one: Descriptor, min_rowid: int) -> Descriptor:
     if not isinstance(one, TableDesc):
         return one
-    return replace(one, columns=tuple(replace(c, floor=floor) if is_rowid(c) else c for c in one.columns))
+    return replace(
+        one, columns=tuple(replace(c, min_rowid=min_rowid) if is_rowid(c) else c for c in one.columns)
+    )

@@ -10,7 +10,7 @@ from txndb.sql.binder.from_clause import make_scan, over_columns
 from txndb.sql.binder.inheritance import levels_of, partition_condition
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
-from txndb.sql.catalog.inheritance import index_above, parents_of, storage_tables_of, table_of
+from txndb.sql.catalog.inheritance import parent_index, parents_of, storage_tables_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, transform
 from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, InheritancePlan, InsertPlan
@@ -73,7 +73,7 @@ def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> It
 
 def _is_part(catalog: Catalog, table: TableDesc, index: IndexDesc, wanted: Collection[int]) -> bool:
     """Whether the index is a partition, at any depth, of one of the `wanted` indexes."""
-    above = index_above(catalog, table, index)
+    above = parent_index(catalog, table, index)
     return above is not None and (
         above.id in wanted or _is_part(catalog, parents_of(catalog, table)[0], above, wanted)
     )

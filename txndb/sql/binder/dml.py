@@ -106,8 +106,8 @@ def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
     raise FeatureNotSupportedError("cannot use subquery in this expression", position=query.pos)
 
 
-def _next_rowid(context: Any, floor: int) -> int:
-    number: int = context.session.sequences.next_rowid(floor)
+def _next_rowid(context: Any, min_rowid: int) -> int:
+    number: int = context.session.sequences.next_rowid(min_rowid)
     return number
 
 
@@ -115,7 +115,9 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
     """Bind a column's default value."""
     if is_rowid(column):
         st.has_effects = True
-        return Call(INT8, ROWID, (), partial(_next_rowid, floor=column.floor), None, False, "v", "session")
+        return Call(
+            INT8, ROWID, (), partial(_next_rowid, min_rowid=column.min_rowid), None, False, "v", "session"
+        )
     if column.identity:
         return assign(st, identity_value(st, column.sequence_id), column)
     default = column.default

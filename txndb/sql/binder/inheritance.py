@@ -16,7 +16,7 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc
-from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, shown_columns
+from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, visible_columns
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.plan.logical import PartitionLevel
@@ -40,7 +40,7 @@ def expand_inheritance(table: TableDesc) -> TableDesc:
         ColumnDesc(at, TABLEOID, _OID.oid, hidden=True, generated=ALWAYS_NULL),
         ColumnDesc(at + 1, "", RECORD.oid, hidden=True, generated=ALWAYS_NULL),
     )
-    columns = [replace(column, not_null=False) for column in shown_columns(table).values()]
+    columns = [replace(column, not_null=False) for column in visible_columns(table).values()]
     return replace(
         table,
         columns=(*columns, *place),

@@ -180,7 +180,7 @@ def body_statements(context: CatalogContext, function: FunctionDesc) -> list[str
     if function.sql_body.tree is None:
         return [function.sql_body.text.strip().rstrip(";")]
     statements = SqlRestorer(context).syntax(function.sql_body)
-    if function.form != "RETURN":
+    if function.sql_body_kind != "RETURN":
         return list(map(deparse, statements))
     value = statements[0].body.targets[0].expr
     if not any(isinstance(one, ast.Query) for one in nodes_in(value)):

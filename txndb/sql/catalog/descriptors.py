@@ -50,7 +50,7 @@ class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
 
     grantee_id: int
     grantor_id: int
-    rights: str
+    privileges: str = msgspec.field(name="rights")
     options: str = ""
 
 
@@ -105,7 +105,7 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     fields: tuple[ColumnDesc, ...] = ()
     """For a column of a composite type or an array of one, a copy of the type's attributes, so that the table's
     descriptor alone determines how rows are stored."""
-    floor: int = 0
+    min_rowid: int = msgspec.field(default=0, name="floor")
     """The lowest row id a restored table may assign. Nodes may have cached lower ids, which restored rows use."""
     local: bool = True
     """False if the column is only inherited from a parent."""
@@ -143,7 +143,7 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     the check, so the entries are stored like those of a non-unique index, and `unique` is False."""
     method: str = "btree"
     """The declared method. A "gin" index is inverted (`executor.inverted`); all others are stored alike."""
-    classes: tuple[str, ...] = ()
+    opclasses: tuple[str, ...] = msgspec.field(default=(), name="classes")
     """For an inverted index, the operator class of each column."""
     valid: bool = True
     """False during a concurrent build: writers maintain the index, but nothing relies on it."""
@@ -162,7 +162,7 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def finds_by_key(self) -> bool:
         """Whether rows can be looked up by the values of its columns."""
-        return self.valid and not self.classes
+        return self.valid and not self.opclasses
 
 
 class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -604,7 +604,7 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
     procedure: bool = False
     language: str = ""
     body: str = ""
-    form: str = ""
+    sql_body_kind: str = msgspec.field(default="", name="form")
     """RETURN or ATOMIC for a SQL-standard body, which is `sql_body`."""
     sql_body: Definition | None = None
     search_path: tuple[str, ...] = ()

@@ -22,7 +22,7 @@ def table_of(catalog: Catalog, table_id: int) -> TableDesc:
     return found
 
 
-def shown_columns(table: TableDesc) -> dict[str, ColumnDesc]:
+def visible_columns(table: TableDesc) -> dict[str, ColumnDesc]:
     """Return the user-visible columns by name."""
     return {column.name: column for column in table.columns if not column.hidden}
 
@@ -61,20 +61,20 @@ def ancestors_of(catalog: Catalog, table: TableDesc) -> Iterator[TableDesc]:
 
 def parents_with_column(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
     """Return the parents from which the table inherits a column."""
-    return [parent for parent in parents_of(catalog, table) if name in shown_columns(parent)]
+    return [parent for parent in parents_of(catalog, table) if name in visible_columns(parent)]
 
 
-def handed_checks(table: TableDesc) -> dict[str, CheckDesc]:
+def inheritable_checks(table: TableDesc) -> dict[str, CheckDesc]:
     """Return the CHECK constraints that children inherit, by name."""
     return {check.name: check for check in table.checks if not check.no_inherit}
 
 
-def check_givers(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
+def parents_with_check(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
     """Return the parents from which the table inherits a CHECK constraint."""
-    return [parent for parent in parents_of(catalog, table) if name in handed_checks(parent)]
+    return [parent for parent in parents_of(catalog, table) if name in inheritable_checks(parent)]
 
 
-def index_above(catalog: Catalog, table: TableDesc, index: IndexDesc) -> IndexDesc | None:
+def parent_index(catalog: Catalog, table: TableDesc, index: IndexDesc) -> IndexDesc | None:
     """Return the parent's index to which a partition's index is attached."""
     above = [one for parent in parents_of(catalog, table) for one in (parent.primary, *parent.indexes)]
     return next((one for one in above if index.parent_id and one.stable_id == index.parent_id), None)
@@ -82,13 +82,15 @@ def index_above(catalog: Catalog, table: TableDesc, index: IndexDesc) -> IndexDe
 
 def positions_in(other: TableDesc, table: TableDesc, positions: Iterable[int]) -> tuple[int, ...]:
     """Map column positions of `table` to those of `other`, a table in the same hierarchy."""
-    columns = shown_columns(other)
+    columns = visible_columns(other)
     return tuple(columns[table.column_at(position).name].position for position in positions)
 
 
 def reshaper(source: TableDesc, target: TableDesc) -> Callable[[Sequence[Any]], tuple[Any, ...]]:
     """Return a function that converts rows between tables of a hierarchy. Missing columns become NULL."""
-    theirs = shown_columns(source)
-    known = {c.position: theirs[name].position for name, c in shown_columns(target).items() if name in theirs}
+    theirs = visible_columns(source)
+    known = {
+        c.position: theirs[name].position for name, c in visible_columns(target).items() if name in theirs
+    }
     places = [known.get(position) for position in range(target.next_position)]
     return lambda row: tuple([None if place is None else row[place] for place in places])

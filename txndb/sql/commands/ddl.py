@@ -10,7 +10,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
 from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
 from txndb.sql.commands.options import check_options
-from txndb.sql.ddl.context import Outcome
+from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.lookup import find_table
@@ -49,7 +49,7 @@ async def run_ddl_statement(
 
 async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any] = ()
-) -> Outcome:
+) -> DdlOutcome:
     context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
     c, fired = await context(), None
     if source.variables is not None and isinstance(node, ast.CreateTableAs):

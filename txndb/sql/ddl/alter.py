@@ -49,7 +49,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
         if c.virtual.find(node.table.schema or "pg_catalog", node.table.name) is not None:
             raise sql_error("42501", f'permission denied: "{node.table.name}" is a system catalog')
         raise sql_error("42P01", f'relation "{node.table}" does not exist')
-    c.must_have_settled(table, "ALTER TABLE")
+    c.check_no_pending_checks(table, "ALTER TABLE")
     _must_use_old_values(node.actions)
     for action in sorted(node.actions, key=_turn):
         table = table_of(c.catalog, table.id)

@@ -22,7 +22,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import contains_nulls, each_row, rewrite_table, rewrite_with_values
-from txndb.sql.ddl.constraints import add_constraint, again, violated, violation_of
+from txndb.sql.ddl.constraints import add_constraint, current_table, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
     SERIAL,
@@ -175,7 +175,7 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
             return table
         raise sql_error("42703", f'column "{action.name}" of relation "{table.name}" does not exist')
     await drop_objects(c, [Address(table.id, "column", column.position)], cascade=action.cascade)
-    return again(c, table)
+    return current_table(c, table)
 
 
 # --- type changes
@@ -225,7 +225,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         check_types(c, child, key)
         if rewrites and key.valid:
             await test_rows(c, child, key)
-    return again(c, changed)
+    return current_table(c, changed)
 
 
 def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
@@ -283,7 +283,7 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
     renewed = _retype_index_columns(c, _retyped(c, table, new))
     primary, *indexes = (
-        msgspec.structs.replace(index, id=first + i, classes=classes_after(index, table, renewed))
+        msgspec.structs.replace(index, id=first + i, opclasses=classes_after(index, table, renewed))
         for i, index in enumerate((table.primary, *table.indexes))
     )
     changed = msgspec.structs.replace(renewed, primary=primary, indexes=tuple(indexes))
@@ -342,10 +342,10 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
     if action.identity == "":
         c.apply([with_column(table, replace(column, default=None))])
         await drop_objects(c, [Address(column.sequence_id)], cascade=False)
-        return again(c, table)
+        return current_table(c, table)
     if action.options is not None:
         await alter_owned(c, column.sequence_id, action.options)
-        table = again(c, table)
+        table = current_table(c, table)
         column = column_of(table, action.column)
     return with_column(table, msgspec.structs.replace(column, identity=action.identity or column.identity))
 

@@ -96,7 +96,7 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
     return replace(found, columns=tuple(columns.values()))
 
 
-def keep_fields_in_step(c: DdlContext, before: Catalog) -> None:
+def sync_composite_fields(c: DdlContext, before: Catalog) -> None:
     """After any DDL, update `ColumnDesc.fields` to the current attributes of each column's type."""
     changed = [new for _, new in c.catalog.changes_since(before) if new is not None]
     for owner in changed:
@@ -133,7 +133,7 @@ def _refresh(c: DdlContext, table: TableDesc) -> None:
     )
     if columns == table.columns:
         return
-    c.must_have_settled(table, "ALTER TABLE")
+    c.check_no_pending_checks(table, "ALTER TABLE")
     keyed = {position for index in (table.primary, *table.indexes) for position in index.columns}
     for old, new in zip(table.columns, columns, strict=True):
         was, now = _shape(old), _shape(new)

@@ -26,7 +26,7 @@ from txndb.sql.executor.writer import size_check
 from txndb.txn.api import Lock, ReadView
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class BackfillCheckpoint(msgspec.Struct, frozen=True, array_like=True):
     """A backfill checkpoint: the key at which the next step begins, and the number of rows before it."""
 
     key: bytes
@@ -49,9 +49,13 @@ class IndexBackfill:
         """Index the next batch of rows. Return the number of rows indexed so far, and whether the scan is done."""
         primary, txn = self._codec.primary, c.txn
         (stored,) = await txn.get([self._place_key], Lock.EXCLUSIVE)
-        place = Place(b"") if stored is None else msgspec.msgpack.decode(stored, type=Place)
+        place = (
+            BackfillCheckpoint(b"")
+            if stored is None
+            else msgspec.msgpack.decode(stored, type=BackfillCheckpoint)
+        )
         if not place.key.startswith(primary.prefix):  # first step, or the table was rewritten
-            place = Place(primary.start)
+            place = BackfillCheckpoint(primary.start)
         lock = Lock.EXCLUSIVE if self._rewrites_rows else Lock.SHARED
         pairs = await anext(txn.scan(place.key, primary.end, lock=lock, limit=rows_max), None)
         if pairs is None:
@@ -60,7 +64,10 @@ class IndexBackfill:
         if self._rewrites_rows:
             _put(c, [(self._codec.key_of(row), self._codec.encode(row)) for row in rows])
         await self._write(c, rows)
-        txn.put(self._place_key, msgspec.msgpack.encode(Place(pairs[-1][0] + b"\0", place.rows + len(rows))))
+        txn.put(
+            self._place_key,
+            msgspec.msgpack.encode(BackfillCheckpoint(pairs[-1][0] + b"\0", place.rows + len(rows))),
+        )
         return place.rows + len(rows), False
 
     async def _write(self, c: DdlContext, rows: list[Row]) -> None:

@@ -277,7 +277,7 @@ def renamed_index(table: TableDesc, index: IndexDesc, name: str) -> TableDesc:
 # --- DROP
 
 
-def again(c: DdlContext, table: TableDesc) -> TableDesc:
+def current_table(c: DdlContext, table: TableDesc) -> TableDesc:
     """Return the table's current descriptor, which a change to other objects may have replaced."""
     found = c.catalog.by_id(table.id)
     assert isinstance(found, TableDesc)
@@ -296,7 +296,7 @@ async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConst
     found += [Address(table.id, "check", check.name) for check in table.checks if check.name == action.name]
     if found:
         await drop_objects(c, found[:1], cascade=action.cascade)
-        return again(c, table)
+        return current_table(c, table)
     if action.if_exists:
         c.note(f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping')
         return table

@@ -101,7 +101,7 @@ class DdlContext:
                 position=position,
             )
 
-    def must_have_settled(self, table: TableDesc, what: str) -> None:
+    def check_no_pending_checks(self, table: TableDesc, what: str) -> None:
         """Raise 55006 while deferred constraint checks are pending on the table's rows."""
         if self.x.deferred.concerns(table.id):
             raise sql_error("55006", f'cannot {what} "{table.name}" because it has pending trigger events')
@@ -136,7 +136,7 @@ class DdlContext:
         self.notices.append(("WARNING", code, message))
 
 
-class Outcome(msgspec.Struct):
+class DdlOutcome(msgspec.Struct):
     """The result of a DDL statement. `catalog` is None if nothing changed."""
 
     tag: str

@@ -53,7 +53,7 @@ _STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *MULTIRANGES, *(oid for oid in DEFIN
 _UNPLACED = 1 << 30
 
 
-class _Table:
+class _TableBuilder:
     """A table under construction."""
 
     def __init__(self, c: DdlContext, name: str, schema_id: int, table_id: int) -> None:
@@ -163,7 +163,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     count += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
     first = await allocate_ids(c.kv, count)
     ids = iter(range(first, first + count))
-    table = _Table(c, name, schema_id, next(ids))
+    table = _TableBuilder(c, name, schema_id, next(ids))
     for at in range(len(node.columns) + 1):
         for like, source in sources:
             if like.place == at:
@@ -228,11 +228,11 @@ def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, i
 
 
 def _check_identity(
-    definition: ast.ColumnDef, table: str, node: ast.Generated, type_oid: int, *, serial: bool, again: bool
+    definition: ast.ColumnDef, table: str, node: ast.Generated, type_oid: int, *, serial: bool, repeated: bool
 ) -> None:
     """Reject an identity column that is not an integer, or that has a default or a second identity clause."""
     of = f'column "{definition.name}" of table "{table}"'
-    if again:
+    if repeated:
         raise sql_error("42601", f"multiple identity specifications for {of}", position=node.pos)
     if serial or any(isinstance(one, ast.DefaultValue) for one in definition.constraints):
         place = 0 if serial else node.pos
@@ -271,7 +271,7 @@ def make_column(
                 c.needs("generated columns", constraint.pos)
                 generated = Draft(constraint.expr)
                 continue
-            _check_identity(definition, table_name, constraint, oid, serial=serial, again=bool(identity))
+            _check_identity(definition, table_name, constraint, oid, serial=serial, repeated=bool(identity))
             serial = not_null = True
             identity = "a" if constraint.always else "d"
     if generated is not None:
@@ -359,7 +359,7 @@ def add_sequence(
     ), sequence
 
 
-def _add_column(table: _Table, definition: ast.ColumnDef, ids: Any) -> None:
+def _add_column(table: _TableBuilder, definition: ast.ColumnDef, ids: Any) -> None:
     if any(c.name == definition.name for c in table.columns):
         raise sql_error("42701", f'column "{definition.name}" specified more than once')
     column, serial = make_column(table.c, table.name, definition, len(table.columns))
@@ -407,7 +407,7 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     return TableDesc(0, 0, 0, name.name, columns, len(columns), IndexDesc(0, "", (), ()), False)
 
 
-def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
+def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
     """Copy the columns of a LIKE source, with the properties that INCLUDING selects."""
     for found in source.columns:
         if found.hidden:
@@ -440,7 +440,7 @@ def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: An
         table.columns.append(column)
 
 
-def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
+def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
     """Copy the CHECK constraints and indexes of a LIKE source, if INCLUDING selects them."""
     if "CONSTRAINTS" in like.including:
         table.checks += [
@@ -473,7 +473,9 @@ def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids
             table.primary = made
 
 
-def _column_constraint(table: _Table, definition: ast.ColumnDef, node: ast.Constraint, ids: Any) -> None:
+def _column_constraint(
+    table: _TableBuilder, definition: ast.ColumnDef, node: ast.Constraint, ids: Any
+) -> None:
     match node:
         case ast.PrimaryKey() | ast.Unique():
             _key(table, node, (definition.name,), ids)
@@ -483,7 +485,7 @@ def _column_constraint(table: _Table, definition: ast.ColumnDef, node: ast.Const
             table.foreign_keys.append(msgspec.structs.replace(node, columns=(definition.name,)))
 
 
-def _table_constraint(table: _Table, node: ast.Constraint, ids: Any) -> None:
+def _table_constraint(table: _TableBuilder, node: ast.Constraint, ids: Any) -> None:
     match node:
         case ast.PrimaryKey() | ast.Unique():
             _key(table, node, node.columns, ids)
@@ -517,7 +519,7 @@ def key_index(index_id: int, name: str, positions: tuple[int, ...], node: ast.Co
     return made
 
 
-def _key(table: _Table, node: ast.PrimaryKey | ast.Unique, columns: tuple[str, ...], ids: Any) -> None:
+def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique, columns: tuple[str, ...], ids: Any) -> None:
     refuse_forms(table.c, node)
     name, at, primary = node.name, node.pos, isinstance(node, ast.PrimaryKey)
     positions = tuple(table.position(column, at) for column in columns)
@@ -542,7 +544,7 @@ def _key(table: _Table, node: ast.PrimaryKey | ast.Unique, columns: tuple[str, .
         table.indexes.append(index)
 
 
-def _check(table: _Table, node: ast.Check, columns: list[str]) -> None:
+def _check(table: _TableBuilder, node: ast.Check, columns: list[str]) -> None:
     taken = {check.name for check in table.checks}
     name = node.name
     if name is None:
@@ -570,7 +572,7 @@ def check_name(table: str, columns: list[str], taken: set[str]) -> str:
         number += 1
 
 
-def _finish(table: _Table, fallback_id: int) -> TableDesc:
+def _finish(table: _TableBuilder, fallback_id: int) -> TableDesc:
     columns = list(table.columns)
     primary = table.primary
     if primary is None:

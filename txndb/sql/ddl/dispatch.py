@@ -29,8 +29,8 @@ from txndb.sql.ddl import (
 from txndb.sql.ddl.acl import grants, owned, policies
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
-from txndb.sql.ddl.composites import alter_composite, create_composite, keep_fields_in_step
-from txndb.sql.ddl.context import DdlContext, Outcome
+from txndb.sql.ddl.composites import alter_composite, create_composite, sync_composite_fields
+from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.legacy import store_changes
 from txndb.sql.ddl.lookup import must_own_named
@@ -120,7 +120,7 @@ STATEMENTS: Final = _by_syntax(
     ),
     DdlStatement(ast.CreateSchema, schemas.create_schema, "CREATE SCHEMA", check=privileges.check_create),
     DdlStatement(ast.Rename, schemas.rename, check=lambda c, node: must_own(c, node.kind, node.name)),
-    DdlStatement(ast.Owner, schemas.own),
+    DdlStatement(ast.Owner, schemas.alter_owner),
     DdlStatement(ast.Comment, schemas.comment, "COMMENT", check=privileges.check_comment),
     DdlStatement(ast.CreateSequence, sequences.create_sequence, "CREATE SEQUENCE"),
     DdlStatement(
@@ -153,7 +153,7 @@ STATEMENTS: Final = _by_syntax(
 )
 
 
-async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
+async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
     """Update the objects that depend on the changed ones."""
     for _, made in c.catalog.changes_since(before):
         if isinstance(made, TableDesc | ViewDesc | TypeDesc):
@@ -163,8 +163,8 @@ async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> 
                     raise sql_error("42P07", f'relation "{made.name}" already exists')
                 raise sql_error("42710", f'type "{made.name}" already exists')
     cascade = any(getattr(part, "cascade", False) for part in (node, *getattr(node, "actions", ())))
-    keep_fields_in_step(c, before)
-    owners.follow_owners(c, before)
+    sync_composite_fields(c, before)
+    owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
     store_changes(c, before)
 
@@ -193,9 +193,9 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
     return None
 
 
-async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
+async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
     before = context.catalog
-    node = schemas.for_its_kind(context, node)
+    node = schemas.as_general_rename(context, node)
     statement = STATEMENTS[type(node)]
     if statement.check is not None and not context.acl_checker.superuser:
         statement.check(context, node)
@@ -204,7 +204,7 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
         tag = await statement.run(context, node)
         if context.changed:
             privileges.must_allow_results(context, before)
-            await _consequences(context, before, node)
+            await _update_dependents(context, before, node)
     if isinstance(node, ast.CreateSchema) and node.elements:
         owner = roles.find_role(context, node.role or "")
         with context.info.identity.acting_as(context.catalog, owner.id):
@@ -212,4 +212,4 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     if gone := context.cascaded:
         context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")
     catalog = context.catalog if context.changed else None
-    return Outcome(tag, catalog, context.notices, context.garbage, context.unbuilt)
+    return DdlOutcome(tag, catalog, context.notices, context.garbage, context.unbuilt)

@@ -19,7 +19,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.extensions import drop_extensions
 from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
-from txndb.sql.ddl.partitioning.attach import referring_above
+from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.schemas import find_schema
 from txndb.sql.ddl.sequences import renew_sequence
@@ -187,8 +187,8 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
     found = {table.id: table for table in tables}
     queue = list(found.values())
     for table in queue:
-        c.must_have_settled(table, "TRUNCATE")
-        for child, _ in referring_above(c, table):
+        c.check_no_pending_checks(table, "TRUNCATE")
+        for child, _ in foreign_keys_to_ancestors(c, table):
             if child.id in found:
                 continue
             if not cascade:

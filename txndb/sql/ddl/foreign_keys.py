@@ -205,7 +205,7 @@ def _changes_value(node: ast.ForeignKey) -> bool:
 # --- dropping
 
 
-def without(c: DdlContext, table: TableDesc, gone: Sequence[ForeignKeyDesc]) -> TableDesc:
+def remove_foreign_keys(c: DdlContext, table: TableDesc, gone: Sequence[ForeignKeyDesc]) -> TableDesc:
     """Return the table without the foreign keys in `gone`. Changes to the referenced tables are applied here."""
     kept = tuple(key for key in table.foreign_keys if key not in gone)
     table = msgspec.structs.replace(table, foreign_keys=kept)

@@ -41,7 +41,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     after the commit, and resumes an invalid index with the same name and definition."""
     _check_method(c, node)
     old = find_table(c.catalog, c.info, node.table)
-    c.must_have_settled(old, "CREATE INDEX")
+    c.check_no_pending_checks(old, "CREATE INDEX")
     if old.strategy and node.concurrently:
         raise FeatureNotSupportedError(f'cannot create index on partitioned table "{old.name}" concurrently')
     table, index = _defined(c, old, node)
@@ -95,10 +95,10 @@ def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
 def classes_after(index: IndexDesc, before: TableDesc, after: TableDesc) -> tuple[str, ...]:
     """Return an index's operator classes after a column type change. Raise if it cannot index a new type."""
     classes = []
-    for position, name in zip(index.columns, index.classes or ("",) * len(index.columns), strict=True):
+    for position, name in zip(index.columns, index.opclasses or ("",) * len(index.columns), strict=True):
         default = gin_keys.classes_of(type_by_oid(before.column_at(position).type_oid))[0]
         classes.append(_class_of("" if name == default else name, after.column_at(position), index.method))
-    return tuple(classes) if index.classes else ()
+    return tuple(classes) if index.opclasses else ()
 
 
 def _class_of(name: str, column: ColumnDesc, method: str) -> str:
@@ -150,7 +150,7 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
             if element.nulls is not None and (element.nulls == "FIRST") is not element.descending
         ),
         method=node.method,
-        classes=classes if node.method == "gin" else (),
+        opclasses=classes if node.method == "gin" else (),
     )
 
 
@@ -183,7 +183,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
     if node.concurrently:
         c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
         return
-    c.must_have_settled(table, "REINDEX")
+    c.check_no_pending_checks(table, "REINDEX")
     bound = bind_index_columns(c, table, chosen)
     if stored := {at: value for at, value in bound.items() if not table.column_at(at).virtual}:
         table = await rewrite_with_values(c, table, table, stored)

@@ -137,7 +137,7 @@ def _resolved(
 
 
 def _unbound(found: Descriptor) -> Descriptor:
-    if isinstance(found, FunctionDesc) and found.form and found.body:
+    if isinstance(found, FunctionDesc) and found.sql_body_kind and found.body:
         found = replace(found, sql_body=Definition(None, (), found.body))
     if not any(one.text for one in definitions_in(found)):
         return found

@@ -20,7 +20,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.privileges import must_create_in
 
 
-def store_rights(c: DdlContext, changed: list[Owned]) -> None:
+def store_acls(c: DdlContext, changed: list[Owned]) -> None:
     """Store changed owners and ACLs. Those of the schema `public` are stored in each database's descriptor."""
     c.apply([one for one in changed if one.id != PUBLIC_SCHEMA_ID])
     for one in changed:
@@ -44,10 +44,10 @@ def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
     if isinstance(found, SequenceDesc) and found.owner_table_id:
         detail = "It belongs to a table, and has that one's owner."
         raise sql_error("0A000", f'cannot change owner of sequence "{found.name}"', detail=detail)
-    store_rights(c, [with_owner(found, heir.id)])
+    store_acls(c, [with_owner(found, heir.id)])
 
 
-def follow_owners(c: DdlContext, before: Catalog) -> None:
+def propagate_owners(c: DdlContext, before: Catalog) -> None:
     """After any DDL, give a table's sequences its owner, and drop the default privileges of a dropped schema."""
     for old, new in c.catalog.changes_since(before):
         if isinstance(old, TableDesc) and isinstance(new, TableDesc) and old.owner_id != new.owner_id:

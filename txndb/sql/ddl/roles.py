@@ -159,15 +159,15 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
         raise sql_error(
             "2BP01", f"cannot drop role {role.name} because it is required by the database system"
         )
-    ties = [
+    role_dependencies = [
         tie if database.id == c.info.database_id else f"objects in database {database.name}"
         for database in c.catalog.databases()
         for found in (database, *c.catalog.contents(database.id))
-        for tie in _ties(found, role.id)
+        for tie in _role_dependencies(found, role.id)
     ]
-    if ties:
+    if role_dependencies:
         message = f'role "{role.name}" cannot be dropped because some objects depend on it'
-        raise sql_error("2BP01", message, detail="\n".join(dict.fromkeys(ties)))
+        raise sql_error("2BP01", message, detail="\n".join(dict.fromkeys(role_dependencies)))
     for other in c.catalog.roles():
         kept = tuple(
             replace(one, grantor_id=ROOT_ROLE_ID) if one.grantor_id == role.id else one
@@ -183,7 +183,7 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
     c.apply([], [role.id])
 
 
-def _ties(found: Owned, role_id: int) -> Iterator[str]:
+def _role_dependencies(found: Owned, role_id: int) -> Iterator[str]:
     """Describe each dependency of an object on a role: ownership, privileges and policies."""
     called = f"{noun(found)} {found.name}"
     lists = [(called, found.owner_id, found.acl)]

@@ -75,7 +75,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     )
     made = _with_options(c, made, node.options)
     body = next((option.value for option in node.options if option.name == "body"), None)
-    if not made.language and not made.form:
+    if not made.language and not made.sql_body_kind:
         raise _invalid("no language specified")
     made = replace(made, language=made.language or "sql")
     check_language(made.language)
@@ -84,7 +84,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     _check_arguments(made)
     _check_types(made)
     made = await store_routine(c, made, or_replace=node.or_replace)
-    if made.form or c.info.settings.get("check_function_bodies") != "off":
+    if made.sql_body_kind or c.info.settings.get("check_function_bodies") != "off":
         with located_in(body), routines_of(c.env).call_stack.settings(made.settings):
             _check_body(c, made)
     return f"CREATE {node.kind}"
@@ -160,7 +160,7 @@ def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dic
     """Return the descriptor fields that an option sets."""
     match name:
         case "body":
-            return {"body": value.text, "form": value.form}
+            return {"body": value.text, "sql_body_kind": value.form}
         case "set":
             return {"settings": _settings(c, dict(function.settings), *value)}
         case "schema":
@@ -213,7 +213,7 @@ def _check_types(function: FunctionDesc) -> None:
     inputs, is_sql = [argument.type_oid for argument in function.inputs], function.language == "sql"
     if not all(is_determined(one.type_oid, inputs) for one in (function.result, *function.outputs)):
         raise _invalid("cannot determine result data type")
-    if function.form and (not is_sql or not resolve.POLYMORPHIC.isdisjoint(inputs)):
+    if function.sql_body_kind and (not is_sql or not resolve.POLYMORPHIC.isdisjoint(inputs)):
         raise _invalid("an unquoted function body needs language SQL, and no polymorphic arguments")
     if function.result.type_oid == TRIGGER.oid and not is_sql:
         if function.arguments or function.returns_set:
@@ -260,7 +260,7 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
         bind_body(st, function, declared_call(function))
         return
     statements = tuple(parse(function.body))
-    if function.form:
+    if function.sql_body_kind:
         body = define_body(st, function, function.body)
         c.apply([replace(function, body="", sql_body=body)])
     types = plan_sql_body(st, function, statements)

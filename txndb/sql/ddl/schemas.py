@@ -92,7 +92,7 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
     return found
 
 
-def for_its_kind(c: DdlContext, node: ast.Statement) -> ast.Statement:
+def as_general_rename(c: DdlContext, node: ast.Statement) -> ast.Statement:
     """Turn ALTER TABLE … RENAME TO on a sequence or view into a general rename, because tools rely on that form."""
     if not isinstance(node, ast.AlterTable) or not isinstance(node.actions[0], ast.RenameTable):
         return node
@@ -178,7 +178,7 @@ def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = Fa
     return (kind == "TABLE" and c.catalog.relation(*place)) or find_object(c, kind, name, if_exists=if_exists)
 
 
-async def own(c: DdlContext, node: ast.Owner) -> str:
+async def alter_owner(c: DdlContext, node: ast.Owner) -> str:
     """Run ALTER … OWNER TO."""
     name = node.name
     index = node.kind == "TABLE" and c.catalog.index(

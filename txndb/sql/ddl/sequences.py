@@ -39,7 +39,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
     if made.min_value is not None or made.cycle:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
     c.apply([made])
-    _tell_owner(c, made, None)
+    _link_owner_column(c, made, None)
     return "CREATE SEQUENCE"
 
 
@@ -56,7 +56,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     assert isinstance(found, SequenceDesc)
     changed = with_options(c, found, options, new=False)
     if options.owner is not None:
-        _tell_owner(c, changed, found)
+        _link_owner_column(c, changed, found)
     if options.restart is not None:
         await _restart(c, found, changed, changed.start if options.restart == "START" else options.restart)
         return
@@ -91,7 +91,7 @@ def _check_position(sequence: SequenceDesc, value: int) -> None:
         )
 
 
-def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
+def _link_owner_column(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
     """Link the OWNED BY column to its sequence like a SERIAL column, because dumps write SERIAL that way."""
     for owned, old_id, new_id in ((before, sequence.id, 0), (sequence, 0, sequence.id)):
         table = c.catalog.by_id(owned.owner_table_id) if owned is not None and owned.owner_table_id else None

@@ -187,6 +187,6 @@ async def _test(one: PendingCheck, x: ExecContext) -> None:
             reference = reference_of(x.catalog, table, desc)
             if one.gone:
                 gone = dict(zip(reference.key.unique_keys(one.gone), one.gone, strict=True))
-                await reference.check_gone(gone, x)
+                await reference.check_unreferenced(gone, x)
             else:
                 await reference.check_rows(one.rows, x)

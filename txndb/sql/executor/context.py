@@ -111,7 +111,7 @@ class ExecContext:
             work.usage = Usage(self.budget if self.budget is not None else Budget())
         return MemoryAccount(work.usage)
 
-    async def give_way(self, rows: int) -> None:
+    async def yield_to_loop(self, rows: int) -> None:
         """Count processed rows, and yield to the event loop after every PAUSE_ROWS. A join of two small tables may take
         hours, during which the node must renew its leases and notice a cancel."""
         work = self.work
@@ -167,5 +167,5 @@ class ExecContext:
         made = []
         for first in range(0, len(rows), PAUSE_ROWS):
             made += await self.call(fn, rows[first : first + PAUSE_ROWS])
-            await self.give_way(0)
+            await self.yield_to_loop(0)
         return made

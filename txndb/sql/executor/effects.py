@@ -102,6 +102,6 @@ class SharedOnDemand(Operator):
                     return
                 x.hold(len(batch))
                 made.append(batch)
-                await made[1].add(batch, x.give_way)
+                await made[1].add(batch, x.yield_to_loop)
             yield made[at]
             at += 1

@@ -66,7 +66,7 @@ class Exclusion:
         """23P01 if one of these rows, which were written, conflicts with another."""
         spans: dict[bytes, set[bytes]] = {}
         for row in rows:
-            await x.give_way(1)
+            await x.yield_to_loop(1)
             if (prefix := self._span(row)) is not None:
                 spans.setdefault(prefix, set()).add(self._index.full_key(row))
         for prefix, keys in spans.items():
@@ -76,7 +76,7 @@ class Exclusion:
         """Like `check`, for all rows of a table whose index may not be readable yet."""
         spans: dict[bytes, list[Entry]] = {}
         for rows in batches:
-            await x.give_way(len(rows))
+            await x.yield_to_loop(len(rows))
             for row in rows:
                 if (prefix := self._span(row)) is not None:
                     spans.setdefault(prefix, []).append((True, self._index.entry_values(row)))
@@ -90,7 +90,7 @@ class Exclusion:
         earlier: dict[bool, Rows] = {False: [], True: []}
         for new, one in entries:
             for kind in (True, False) if new else (True,):
-                await x.give_way(1 + len(earlier[kind]))
+                await x.yield_to_loop(1 + len(earlier[kind]))
                 if self._swept:  # a range that ends before this one begins overlaps no later one
                     earlier[kind] = [other for other in earlier[kind] if self._tests[at](one[at], other[at])]
                 for other in earlier[kind]:

@@ -221,7 +221,7 @@ class Reference:
                 )
             )
         elif action in "ar":
-            await self.check_gone(gone, x, restrict=action == "r")
+            await self.check_unreferenced(gone, x, restrict=action == "r")
         elif action == "c" and not new:
             delete = (
                 (await self._begin_action((), (), x)).run_referential_action
@@ -246,7 +246,7 @@ class Reference:
             if old[p] is not new[p]
         )
 
-    async def check_gone(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
+    async def check_unreferenced(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
         """Raise 23503 if a child refers to one of the keys. Without `restrict`, another parent may have taken the
         key."""
         if not restrict:
@@ -271,7 +271,7 @@ class Reference:
             start, end = self.child.primary.start, self.child.primary.end
             found: Rows = []
             async for batch in txn.scan(start, end, lock=Lock.SHARED, program=self._program(gone, x)):
-                found += self._that_refer([self.child.decode(value) for _, value in batch], gone)
+                found += self._referring_rows([self.child.decode(value) for _, value in batch], gone)
                 if found and one:
                     break
             if found:
@@ -285,7 +285,7 @@ class Reference:
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
                 values = await txn.get(prefixes[first : first + KEYS_AT_ONCE], lock)
                 rows = await self._rows(index, [v for v in values if v is not None], x, lock)
-                if rows := self._that_refer(rows, gone):
+                if rows := self._referring_rows(rows, gone):
                     yield rows
             return
         limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
@@ -293,7 +293,7 @@ class Reference:
             found = []
             async for batch in txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit):
                 rows = await self._rows(index, [value for _, value in batch], x, lock)
-                found += self._that_refer(rows, gone)
+                found += self._referring_rows(rows, gone)
             if found:
                 yield await self._locked(found, x, lock)
 
@@ -343,7 +343,7 @@ class Reference:
             values = [value for value in await txn_of(x).get(keys, lock) if value is not None]
         return [self.child.decode(value) for value in values]
 
-    def _that_refer(self, rows: Rows, gone: Gone) -> Rows:
+    def _referring_rows(self, rows: Rows, gone: Gone) -> Rows:
         rows = [row for row in rows if None not in [row[p] for p in self.columns]]
         return [row for row, key in zip(rows, self.keys_of(rows), strict=True) if key in gone]
 
@@ -391,7 +391,7 @@ class Reference:
         async for rows in self._children(gone, x, Lock.EXCLUSIVE):
             await setter.run_referential_action(rows, x)
         if what == "DEFAULT":  # the default may be the very key that was removed
-            await self.check_gone(gone, x)
+            await self.check_unreferenced(gone, x)
 
     async def _begin_action(
         self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext

@@ -31,10 +31,10 @@ class InvertedCodec:
         self._key_of = key_of
         self._skipped = len(index_prefix(table.id, table.primary.id))
         self._types = [type_by_oid(table.column_at(position).type_oid) for position in index.columns]
-        for name, type_ in zip(index.classes, self._types, strict=True):
+        for name, type_ in zip(index.opclasses, self._types, strict=True):
             if name not in gin_keys.classes_of(type_):  # also when a column is to have another type
                 raise sql_error("42804", f'operator class "{name}" does not accept data type {type_}')
-        self._terms = list(map(gin_keys.terms_of, index.classes, self._types))
+        self._terms = list(map(gin_keys.terms_of, index.opclasses, self._types))
 
     def _start(self, place: int, term: bytes) -> bytes:
         return self._prefix + encode_bytes(blake2b(b"%d:%b" % (place, term), digest_size=8).digest())
@@ -53,5 +53,5 @@ class InvertedCodec:
 
     def starts(self, place: int, operator: str, value: Any) -> list[list[bytes]]:
         """The alternatives of a condition, each term as what its keys begin with."""
-        found = gin_keys.alternatives(self.index.classes[place], self._types[place], operator, value)
+        found = gin_keys.alternatives(self.index.opclasses[place], self._types[place], operator, value)
         return [[self._start(place, term) for term in dict.fromkeys(one)] for one in found]

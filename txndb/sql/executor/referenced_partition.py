@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import shown_columns, table_of
+from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.partition_bounds import bounds_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.table import table_codec
@@ -23,7 +23,7 @@ def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) ->
         if not found:
             return None
         table = table_of(catalog, found)
-    columns = shown_columns(table)
+    columns = visible_columns(table)
     row = {columns[name].position: value for name, value in values.items()}
     index = table.referenced_index(row)
     assert index is not None

@@ -224,7 +224,9 @@ class TableCodec:
             self.decode_page = lambda page: [row + virtual for row in decode_page(page)]
         self.primary = IndexCodec(table, table.primary, kinds, self.pads, formed)
         self.secondary = tuple(
-            IndexCodec(table, index, kinds, self.pads, formed) for index in table.indexes if not index.classes
+            IndexCodec(table, index, kinds, self.pads, formed)
+            for index in table.indexes
+            if not index.opclasses
         )
         encode = self.primary.encoder(len(table.primary.columns))
         normalize = self.primary.normalize if any(self.primary.pads) or self.primary.formed else None
@@ -232,7 +234,7 @@ class TableCodec:
             encode if normalize is None else (lambda values, e=encode, n=normalize: e(n(values)))
         )
         self.key_of = self.primary.unique_key
-        self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.classes)
+        self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.opclasses)
         self.index_values = tuple(
             IndexValues(table, i, self.key_of) for i in table.indexes if virtual_inputs(table, i)
         )

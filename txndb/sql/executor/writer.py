@@ -184,13 +184,13 @@ class RowWriter:
         """The index expressions that an update does not compute again, because it assigns none of their inputs."""
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.partial = any(c.where >= 0 for c in codec.secondary)
-        self.tells = has_after_checks(codec.table)
+        self.queues_after_checks = has_after_checks(codec.table)
 
-    def tell(self, x: ExecContext, old: Rows, new: Rows) -> None:
+    def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
         """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
-        if self.tells and (old or new):
+        if self.queues_after_checks and (old or new):
             if x.changed is None:
                 x.changed = []
             x.changed.append(RowChanges(self.codec.table, old, new))
@@ -233,7 +233,7 @@ class RowWriter:
                     for key, value in _derived_writes(codec, rows[i]):
                         size_check(key, value)
                         txn.put(key, value)
-        self.tell(x, [], rows)
+        self.queue_after_checks(x, [], rows)
 
     async def _check_absent(
         self, txn: Txn, rows: Rows, keys: list[bytes], entries: list[list[Write]]
@@ -284,7 +284,7 @@ class RowWriter:
                     txn.put(key_of(row), value)
         else:
             await replace_rows(self.codec, txn_of(x), old, new)
-        self.tell(x, old, new)
+        self.queue_after_checks(x, old, new)
 
     async def with_index_values(self, txn: Txn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
         """Complete both versions of updated rows with the stored values of index expressions."""
@@ -308,7 +308,7 @@ class RowWriter:
         async for piece in in_turns(len(rows), _at_once(self.codec)):
             for i in piece:
                 delete_row(self.codec, txn, rows[i])
-        self.tell(x, rows, [])
+        self.queue_after_checks(x, rows, [])
 
 
 def txn_of(x: ExecContext) -> Txn:

@@ -197,7 +197,7 @@ def choose_path(
 def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator[InvertedSearch]:
     """The conditions that an inverted index answers."""
     for index in scan.table.indexes:
-        if not (index.classes and index.valid and _is_implied(scan, index, constraints)):
+        if not (index.opclasses and index.valid and _is_implied(scan, index, constraints)):
             continue
         positions = {col.id: c.position for c, col in zip(scan.table.columns, scan.columns, strict=True)}
         own = tuple(pair for pair in scan.expressions if positions[pair[0].id] in index.columns)
@@ -206,7 +206,7 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
             if isinstance(column, Col) and positions.get(column.id) in index.columns:
                 place = index.columns.index(positions[column.id])
                 known = not columns_of(value) and not is_volatile(value)
-                if known and operator in gin_keys.OPERATORS[index.classes[place]]:
+                if known and operator in gin_keys.OPERATORS[index.opclasses[place]]:
                     yield InvertedSearch(index, place, operator, value)
 
 

@@ -207,6 +207,6 @@ def plan_sql_body(
             own = st.with_parameters(list(types))
             own.variables = Variables(argument_slots(function.name, function.inputs), len(types))
             output = plan_statement(own, statement, to_run=False).output
-        elif function.form:
+        elif function.sql_body_kind:
             raise FeatureNotSupportedError("only queries and DML are supported in an unquoted function body")
     return None if output is None else [column.type for column in output]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from txndb.sql.ddl.context import DdlContext, Outcome
+from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import run_ddl
 from txndb.sql.ddl.drop import truncated_tables
 from txndb.sql.executor.context import ExecContext
@@ -14,11 +14,11 @@ from txndb.sql.parse import ast
 from txndb.sql.routines.call_stack import in_use
 
 
-async def run_with_functions(c: DdlContext, node: ast.Statement) -> Outcome:
+async def run_with_functions(c: DdlContext, node: ast.Statement) -> DdlOutcome:
     """Call `run_ddl`. Functions see the catalog from before the DDL, so they must not write to a table it changes."""
     before = c.catalog
     with statement_snapshot(c.x) as written:
-        outcome: Outcome = await routines_of(c.env).entered(c.x, partial(run_ddl, c, node), None)
+        outcome: DdlOutcome = await routines_of(c.env).entered(c.x, partial(run_ddl, c, node), None)
     for table in map(before.descriptors.__getitem__, sorted(written.tables)):
         if c.catalog.descriptors.get(table.id) != table:
             raise in_use("change", table.name)

@@ -284,9 +284,9 @@ def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
     if kind not in _DEFAULT_PRIVILEGES:
         raise sql_error("22023", f"unrecognized object type abbreviation: {kind}")
     return [
-        item_text(AclItem(who, owner, rights), partial(_role_name, context))
-        for who, rights in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)
-        if rights
+        item_text(AclItem(who, owner, privileges), partial(_role_name, context))
+        for who, privileges in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)
+        if privileges
     ]
 
 

@@ -40,7 +40,7 @@ def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool)
         public = item.grantee_id == PUBLIC
         if may.acts_for(item.grantor_id) or (to_public if public else may.acts_for(item.grantee_id)):
             owns = may.of(item.grantee_id).acts_for(owner_id)
-            for letter in filter(letters.__contains__, item.rights):
+            for letter in filter(letters.__contains__, item.privileges):
                 yield {
                     "grantor": role_name(view.catalog, item.grantor_id),
                     "grantee": "PUBLIC" if public else role_name(view.catalog, item.grantee_id),
@@ -137,7 +137,7 @@ def _subject(view: View, row: Row) -> Owned | None:
 
 def _is_shown(view: View, may: AclChecker, row: Row) -> bool:
     found = _subject(view, row)
-    if found is None or may.owns(found) or may.rights(found):
+    if found is None or may.owns(found) or may.privileges(found):
         return True
     return any(
         may.given(one.acl)

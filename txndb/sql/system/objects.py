@@ -30,7 +30,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.inheritance import check_givers, index_above, parents_with_column
+from txndb.sql.catalog.inheritance import parent_index, parents_with_check, parents_with_column
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Relation
@@ -357,7 +357,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 else None,
                 "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
                 "indcollation": [facts[t].collation for t in types],
-                "indclass": [INVERTED_CLASSES[name][0] for name in index.classes]
+                "indclass": [INVERTED_CLASSES[name][0] for name in index.opclasses]
                 or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
                 "indoption": [
                     (3 if down else 0) ^ (2 if at in index.reversed_nulls else 0)
@@ -393,11 +393,11 @@ def index_definition(
 
 def _class(index: IndexDesc, at: int, sees_public: bool) -> str:
     """A column's operator class, if it is not its type's default; that of an extension is in public."""
-    if not index.classes or INVERTED_CLASSES[index.classes[at]][2]:
+    if not index.opclasses or INVERTED_CLASSES[index.opclasses[at]][2]:
         return ""
-    return (" public." if index.classes[at] == "gin_trgm_ops" and not sees_public else " ") + index.classes[
-        at
-    ]
+    return (
+        " public." if index.opclasses[at] == "gin_trgm_ops" and not sees_public else " "
+    ) + index.opclasses[at]
 
 
 def _nulls(index: IndexDesc, at: int) -> str:
@@ -455,7 +455,7 @@ def pg_constraint(view: View) -> Iterator[Row]:
         }
         for index, primary in indexes_of(table):
             if primary or index.constraint:
-                above = index_above(view.catalog, table, index)
+                above = parent_index(view.catalog, table, index)
                 yield {
                     **shared,
                     "oid": index.id,
@@ -477,7 +477,7 @@ def pg_constraint(view: View) -> Iterator[Row]:
                 "conkey": [at + 1 for at in check.expression.own_columns],
                 "conislocal": check.local,
                 "connoinherit": check.no_inherit,
-                "coninhcount": len(check_givers(view.catalog, table, check.name)),
+                "coninhcount": len(parents_with_check(view.catalog, table, check.name)),
                 "conbin": handle("CHECK", table.id, place),
             }
         for key in table.foreign_keys:

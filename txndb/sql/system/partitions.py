@@ -7,7 +7,7 @@ from typing import Any
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
-from txndb.sql.catalog.inheritance import ancestors_of, children_of, index_above, parents_of, shown_columns
+from txndb.sql.catalog.inheritance import ancestors_of, children_of, parent_index, parents_of, visible_columns
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
@@ -27,7 +27,7 @@ def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int,
     for table in catalog.tables(database_id):
         yield table, table.id, list(table.parent_ids)
         for index in table.named_indexes:
-            above = index_above(catalog, table, index)
+            above = parent_index(catalog, table, index)
             yield table, index.id, [above.id] if above else []
 
 
@@ -47,7 +47,7 @@ def pg_partitioned_table(view: View) -> Iterator[Row]:
                 "partnatts": len(key),
                 "partdefid": bounds_of(view.catalog, table).default,
                 "partattrs": [
-                    shown_columns(table)[part.column].position + 1 if part.column else 0 for part in key
+                    visible_columns(table)[part.column].position + 1 if part.column else 0 for part in key
                 ],
                 "partclass": [OPERATOR_CLASS_BY_TYPE.get(part.type_oid, 0) for part in key],
                 "partcollation": [read_types()[part.type_oid].collation for part in key],

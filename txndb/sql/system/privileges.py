@@ -120,7 +120,7 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | Non
     def held(options: bool) -> str:
         if may.superuser or isinstance(found, str):
             return _ASKED[kind] if may.superuser else "" if options else str(found)
-        return may.rights(found, options=options) + may.given(tuple(items), options=options)
+        return may.privileges(found, options=options) + may.given(tuple(items), options=options)
 
     return any(LETTERS.get(word, "-") in held(option) for word, option in asked)
 

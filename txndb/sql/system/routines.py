@@ -55,7 +55,7 @@ def stored_procs(view: View) -> Iterator[Row]:
             "proargmodes": [a.mode for a in f.arguments] if has_modes else None,
             "proargnames": [a.name for a in f.arguments] if any(a.name for a in f.arguments) else None,
             "proargdefaults": ", ".join(defaults) or None,
-            "prosrc": "" if f.form else f.body,
+            "prosrc": "" if f.sql_body_kind else f.body,
             "prosqlbody": _standard_body(view.context, f),
             "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
         }
@@ -116,7 +116,7 @@ def info_routines(view: View) -> Iterator[Row]:
             "routine_name": f.name,
             "routine_type": f.kind.upper(),
             "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
-            "routine_definition": "" if f.form else f.body,
+            "routine_definition": "" if f.sql_body_kind else f.body,
             "external_language": f.language.upper(),
             "parameter_style": "GENERAL",
             "is_deterministic": "YES" if f.volatility == "i" else "NO",
@@ -176,10 +176,10 @@ def _result(context: CatalogContext, function: FunctionDesc) -> str | None:
 
 
 def _standard_body(context: CatalogContext, function: FunctionDesc) -> str | None:
-    if not function.form:
+    if not function.sql_body_kind:
         return None
     texts = body_statements(context, function)
-    if function.form == "RETURN":
+    if function.sql_body_kind == "RETURN":
         return "RETURN" + texts[0].removeprefix("SELECT")
     return "BEGIN ATOMIC\n" + "".join(f" {text};\n" for text in texts) + "END"
 

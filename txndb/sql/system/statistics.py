@@ -8,7 +8,7 @@ from typing import Final
 
 from txndb.sql.binder.printing import SqlRestorer
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
-from txndb.sql.catalog.inheritance import shown_columns
+from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
@@ -25,7 +25,9 @@ def pg_statistic_ext(view: View) -> Iterator[Row]:
         for one in table.statistics:
             exprs = _listed(view.context, table, one)
             keys = [
-                shown_columns(table)[e.parts[-1]].position + 1 for e in exprs if isinstance(e, ast.ColumnRef)
+                visible_columns(table)[e.parts[-1]].position + 1
+                for e in exprs
+                if isinstance(e, ast.ColumnRef)
             ]
             kinds = [_LETTERS[kind] for kind in one.kinds or _LETTERS if len(exprs) > 1]
             yield {

@@ -132,9 +132,9 @@ class AclChecker:
 
     def given(self, acl: Acl, *, options: bool = False) -> str:
         """Return the privilege letters that an ACL grants to this role, or with `options` its grant options."""
-        return "".join(i.options if options else i.rights for i in acl if i.grantee_id in self.grantees)
+        return "".join(i.options if options else i.privileges for i in acl if i.grantee_id in self.grantees)
 
-    def rights(self, found: Owned, *, options: bool = False) -> str:
+    def privileges(self, found: Owned, *, options: bool = False) -> str:
         """Return the role's privilege letters, or grant options, on a whole object."""
         kind = kind_of(found)
         if self.superuser or (options and self.owns(found)):
@@ -145,7 +145,7 @@ class AclChecker:
         return held + "".join(on.get(kind, "") for role_id, on in _ON_ALL.items() if role_id in self.grantees)
 
     def has(self, found: Owned, any_of: str) -> bool:
-        return self.superuser or not set(any_of).isdisjoint(self.rights(found))
+        return self.superuser or not set(any_of).isdisjoint(self.privileges(found))
 
     def must_have(self, found: Owned, any_of: str) -> None:
         if not self.has(found, any_of):

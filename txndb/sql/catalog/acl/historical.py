@@ -80,7 +80,12 @@ def _source(found: Descriptor | None) -> object:
 
 def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
     """Return whether `above` may use `below`. A quoted body is searched by word, and with EXECUTE may use anything."""
-    if isinstance(above, ViewDesc) or above.form or above.aggregate or above.database_id != below.database_id:
+    if (
+        isinstance(above, ViewDesc)
+        or above.sql_body_kind
+        or above.aggregate
+        or above.database_id != below.database_id
+    ):
         return below.id in referenced_ids(above)
     word = re.escape(below.name.replace('"', '""'))
     return re.search(rf"(?<!\w)(?:{word}|execute)(?!\w)", above.body, re.IGNORECASE) is not None

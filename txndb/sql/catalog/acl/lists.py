@@ -122,8 +122,10 @@ def merged(items: Iterable[AclItem]) -> Acl:
     for item in items:
         key = item.grantee_id, item.grantor_id
         old = found.get(key, item)
-        found[key] = AclItem(*key, ordered(old.rights + item.rights), ordered(old.options + item.options))
-    return tuple(item for item in found.values() if item.rights)
+        found[key] = AclItem(
+            *key, ordered(old.privileges + item.privileges), ordered(old.options + item.options)
+        )
+    return tuple(item for item in found.values() if item.privileges)
 
 
 def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, cascade: bool) -> Acl:
@@ -132,13 +134,13 @@ def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, c
     old = next((item for item in acl if (item.grantee_id, item.grantor_id) == key), None)
     if old is None:
         return acl
-    left = AclItem(*key, ordered(old.rights, taken.rights), ordered(old.options, taken.options))
+    left = AclItem(*key, ordered(old.privileges, taken.privileges), ordered(old.options, taken.options))
     acl = merged(left if item is old else item for item in acl)
     lost = ordered(old.options, left.options + may_grant(acl, old.grantee_id))
-    for item in [one for one in acl if one.grantor_id == old.grantee_id and set(one.rights) & set(lost)]:
+    for item in [one for one in acl if one.grantor_id == old.grantee_id and set(one.privileges) & set(lost)]:
         if not cascade:
             raise sql_error("2BP01", "dependent privileges exist", hint="Use CASCADE to revoke them too.")
-        acl = revoked(acl, replace(item, rights=lost, options=lost), may_grant, cascade=True)
+        acl = revoked(acl, replace(item, privileges=lost, options=lost), may_grant, cascade=True)
     return acl
 
 
@@ -149,7 +151,10 @@ def with_owner(found: Owned, owner_id: int) -> Owned:
     def handed_over(acl: Acl) -> Acl:
         return merged(
             AclItem(
-                new.get(i.grantee_id, i.grantee_id), new.get(i.grantor_id, i.grantor_id), i.rights, i.options
+                new.get(i.grantee_id, i.grantee_id),
+                new.get(i.grantor_id, i.grantor_id),
+                i.privileges,
+                i.options,
             )
             for i in acl
         )
@@ -173,5 +178,5 @@ def item_text(item: AclItem, name_of: Callable[[int], str]) -> str:
         text = name_of(role_id) if role_id != PUBLIC else ""
         return text if re.fullmatch(r"\w*", text, re.ASCII) else '"' + text.replace('"', '""') + '"'
 
-    letters = "".join(letter + "*" * (letter in item.options) for letter in item.rights)
+    letters = "".join(letter + "*" * (letter in item.options) for letter in item.privileges)
     return f"{name(item.grantee_id)}={letters}/{name(item.grantor_id)}"

@@ -37,7 +37,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.owners import store_rights
+from txndb.sql.ddl.owners import store_acls
 from txndb.sql.ddl.roles import find_role, grantee_id
 from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned, find_schema
@@ -105,7 +105,7 @@ def grant_options(c: DdlContext, owner_id: int) -> Callable[[Acl, int], str]:
     return of
 
 
-class _Change:
+class _AclChange:
     """The change that one GRANT or REVOKE makes to ACLs."""
 
     def __init__(self, c: DdlContext, node: Grant) -> None:
@@ -136,7 +136,7 @@ class _Change:
         may = self._c.acl_checker
         if may.owns(found):
             return found.owner_id, letters
-        if not may.rights(found) and not may.given(acl):
+        if not may.privileges(found) and not may.given(acl):
             raise denied(found)
         able = {
             one: ordered(x for item in acl if item.grantee_id == one for x in item.options if x in letters)
@@ -144,7 +144,7 @@ class _Change:
         }
         return max(able.items(), key=lambda one: len(one[1]))
 
-    def _as_far_as_allowed(self, found: Owned, acl: Acl, letters: str, above: Acl = ()) -> Acl:
+    def _limit_to_grantable(self, found: Owned, acl: Acl, letters: str, above: Acl = ()) -> Acl:
         grantor_id, allowed = self._grantor(found, (*above, *acl), letters)
         if not allowed or (allowed != letters and self._node.privileges[0].word != "all"):
             done, code = ("were granted", "01007") if self._node.gives else ("could be revoked", "01006")
@@ -161,7 +161,7 @@ class _Change:
             self._c.warn(
                 f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges', "0LP01"
             )
-        made = replace(found, acl=self._as_far_as_allowed(found, acl_of(found), whole)) if whole else found
+        made = replace(found, acl=self._limit_to_grantable(found, acl_of(found), whole)) if whole else found
         if isinstance(made, TableDesc | ViewDesc):
             return self._of_columns(made, acl_of(found), whole)
         if any(one.columns for one in privileges):
@@ -178,7 +178,7 @@ class _Change:
                     raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
                 asked[name] = ordered(asked[name] + _letters(privilege, "column"))
         columns = tuple(
-            replace(one, acl=self._as_far_as_allowed(found, one.acl, asked[one.name], above))
+            replace(one, acl=self._limit_to_grantable(found, one.acl, asked[one.name], above))
             if asked.get(one.name)
             else one
             for one in found.columns
@@ -191,7 +191,7 @@ async def grant(c: DdlContext, node: Grant) -> str:
     if node.grantor is not None and find_role(c, node.grantor).id != c.info.role_id:
         raise sql_error("0A000", "grantor must be current user")
     objects = list(_objects(c, node))
-    store_rights(c, list(map(_Change(c, node).of_object, objects)))
+    store_acls(c, list(map(_AclChange(c, node).of_object, objects)))
     return "GRANT" if node.gives else "REVOKE"
 
 
@@ -209,7 +209,7 @@ def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
 
 async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
     c.needs("changes of privileges", node.pos)
-    kind, change = _kind(node.change), _Change(c, node.change)
+    kind, change = _kind(node.change), _AclChange(c, node.change)
     if any(one.columns for one in node.change.privileges):
         raise sql_error("0LP01", "default privileges cannot be set for columns")
     if kind == "schema" and node.schemas:

@@ -21,7 +21,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.ddl.acl.grants import grant_options, with_default
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
-from txndb.sql.ddl.owners import hand_over, store_rights
+from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse.acltree import ChangeOwned
 
@@ -48,15 +48,15 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
         for found in own:
             hand_over(c, found, heir)
         return "REASSIGN OWNED"
-    store_rights(c, [with_owner(one, DATABASE_OWNER_ID) for one in own if one.id == PUBLIC_SCHEMA_ID])
+    store_acls(c, [with_owner(one, DATABASE_OWNER_ID) for one in own if one.id == PUBLIC_SCHEMA_ID])
     await drop_objects(
         c, [Address(one.id) for one in own if getattr(one, "database_id", 0)], cascade=node.cascade
     )
-    store_rights(c, [left for found in _everything(c) if (left := _without(c, found, ids)) != found])
+    store_acls(c, [left for found in _everything(c) if (left := _strip_roles(c, found, ids)) != found])
     return "DROP OWNED"
 
 
-def _without(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
+def _strip_roles(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
     """Return the object without these roles' privileges, the grants that they made, and their policy entries."""
     gone = ids - {found.owner_id}
 

@@ -11,10 +11,10 @@ from txndb.sql.binder.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
-    check_givers,
     children_of,
-    handed_checks,
     hierarchy_of,
+    inheritable_checks,
+    parents_with_check,
     parents_with_column,
     storage_tables_of,
     table_of,
@@ -27,7 +27,7 @@ from txndb.sql.ddl.definitions import row_binder
 from txndb.sql.ddl.foreign_keys import in_temporary_schema, referring, test_rows
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.partitioning.keys import bound_of
-from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_handed_checks
+from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_inherited_checks
 from txndb.sql.executor.codegen import Codegen, Row, batch_filter
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
@@ -68,7 +68,7 @@ async def join_parents(
     c: DdlContext, table: TableDesc, node: ast.CreateTable, parents: Sequence[TableDesc]
 ) -> None:
     """Link a new table, which already has its parents' columns, to those parents."""
-    c.apply([with_handed_checks(c, table, parents)])
+    c.apply([with_inherited_checks(c, table, parents)])
     for parent in parents:
         await _link(c, table_of(c.catalog, parent.id), table_of(c.catalog, table.id), node.bound)
 
@@ -89,7 +89,9 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
         child,
         bound=await bound_of(c, parent, child.name, values),
         columns=tuple(replace(column, local=column.hidden) for column in child.columns),
-        checks=tuple(replace(check, local=check.name not in handed_checks(parent)) for check in child.checks),
+        checks=tuple(
+            replace(check, local=check.name not in inheritable_checks(parent)) for check in child.checks
+        ),
     )
     partition_bounds = PartitionBounds(parent, [*children_of(c.catalog, parent), child])
     c.apply([child, replace(parent, child_ids=partition_bounds.in_order())])
@@ -128,7 +130,7 @@ def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableD
             for one in child.columns
         ),
         checks=tuple(
-            replace(one, local=one.local or not check_givers(catalog, child, one.name))
+            replace(one, local=one.local or not parents_with_check(catalog, child, one.name))
             for one in child.checks
         ),
         primary=replace(child.primary, parent_id=0),
@@ -142,7 +144,7 @@ def without_child(parent: TableDesc, child_id: int) -> TableDesc:
     return replace(parent, child_ids=tuple(one for one in parent.child_ids if one != child_id))
 
 
-def referring_above(c: DdlContext, table: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+def foreign_keys_to_ancestors(c: DdlContext, table: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
     """Return the foreign keys that reference a table or any partitioned table above it."""
     return [found for one in (table, *ancestors_of(c.catalog, table)) for found in referring(c, one)]
 
@@ -160,10 +162,10 @@ async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDe
     """Run DETACH PARTITION. Raise 23503 if a foreign key references one of the partition's rows."""
     _must_be_partitioned(table)
     for key in table.foreign_keys:  # a deferred check would no longer see the partition
-        c.must_have_settled(table_of(c.catalog, key.table_id), "ALTER TABLE")
+        c.check_no_pending_checks(table_of(c.catalog, key.table_id), "ALTER TABLE")
     _unlink(c, table, _table(c, action.name))
     table = table_of(c.catalog, table.id)
-    for other, key in referring_above(c, table):
+    for other, key in foreign_keys_to_ancestors(c, table):
         await test_rows(c, other, key)
     return table
 

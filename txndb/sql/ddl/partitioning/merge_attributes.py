@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
-from txndb.sql.catalog.inheritance import handed_checks, shown_columns
+from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
 
 
-def handed_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> ColumnDesc:
+def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> ColumnDesc:
     """Return a column as a child inherits it. It draws from the sequence of a SERIAL, and has no identity."""
     default = None if column.identity else draft_of(c.catalog, column.default, parent)
     column = replace(column, default=default, generated=draft_of(c.catalog, column.generated, parent))
@@ -33,7 +33,7 @@ def merged_columns(
     made: dict[str, ColumnDesc] = {}
     decided = {column.name for column in own if column.default is not None}
     for column in [
-        handed_column(c, parent, one) for parent in parents for one in shown_columns(parent).values()
+        inherited_column(c, parent, one) for parent in parents for one in visible_columns(parent).values()
     ]:
         name, known = column.name, made.setdefault(column.name, column)
         if known is column:
@@ -99,10 +99,10 @@ def with_check(table: TableDesc, check: CheckDesc) -> TableDesc:
     return replace(table, checks=tuple(check if one.name == check.name else one for one in table.checks))
 
 
-def with_handed_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
+def with_inherited_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
     """Return a new table with its parents' CHECKs added. It has no rows to validate."""
     made = {check.name: check for check in table.checks}
-    for parent, check in [(t, one) for t in parents for one in handed_checks(t).values()]:
+    for parent, check in [(t, one) for t in parents for one in inheritable_checks(t).values()]:
         expression = define_check(c.statement(), table, draft_of(c.catalog, check.expression, parent).syntax)
         own = made.setdefault(check.name, CheckDesc(check.name, expression, local=False))
         must_merge(c, table, own, parent, check)
@@ -113,12 +113,12 @@ def with_handed_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableD
 
 def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
     """Raise 42804 unless a table has all the columns and CHECKs that it would inherit from the parent."""
-    columns, checks = shown_columns(child), {check.name: check for check in child.checks}
-    if parent.strategy and (more := columns.keys() - shown_columns(parent).keys()):
+    columns, checks = visible_columns(child), {check.name: check for check in child.checks}
+    if parent.strategy and (more := columns.keys() - visible_columns(parent).keys()):
         raise sql_error(
             "42804", f'table "{child.name}" has column "{min(more)}", and "{parent.name}" has not'
         )
-    for name, column in shown_columns(parent).items():
+    for name, column in visible_columns(parent).items():
         own = columns.get(name)
         if own is None:
             raise sql_error("42804", f'child table is missing column "{name}"')
@@ -128,7 +128,7 @@ def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
         wanted = syntax_of(c.catalog, column.generated, parent)
         if wanted is not None and syntax_of(c.catalog, own.generated, child) != wanted:
             raise sql_error("42804", f'column "{name}" in child table must be generated as in the parent')
-    for name, check in handed_checks(parent).items():
+    for name, check in inheritable_checks(parent).items():
         if name not in checks:
             raise sql_error("42804", f'child table is missing constraint "{name}"')
         must_merge(c, child, checks[name], parent, check, "42804")

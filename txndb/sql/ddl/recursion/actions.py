@@ -10,12 +10,12 @@ from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
-    check_givers,
-    handed_checks,
     hierarchy_of,
+    inheritable_checks,
+    parents_with_check,
     parents_with_column,
-    shown_columns,
     table_of,
+    visible_columns,
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.columns import column_of, with_column
@@ -24,7 +24,7 @@ from txndb.sql.ddl.create import SERIAL
 from txndb.sql.ddl.definitions import Draft, define_check, draft_of
 from txndb.sql.ddl.partitioning.keys import key_columns
 from txndb.sql.ddl.partitioning.merge_attributes import (
-    handed_column,
+    inherited_column,
     must_be_alike,
     must_merge,
     note_merged,
@@ -52,10 +52,10 @@ class AlterRecursion:
         return (table_of(self._c.catalog, one) for one in table.child_ids)
 
     async def _do(self, table: TableDesc, action: ast.AlterAction) -> None:
-        self._c.must_have_settled(table, "ALTER TABLE")
+        self._c.check_no_pending_checks(table, "ALTER TABLE")
         await self._perform(self._c, self._now(table), action)
 
-    async def _everywhere(self, table: TableDesc, action: ast.AlterAction) -> None:
+    async def _apply_to_hierarchy(self, table: TableDesc, action: ast.AlterAction) -> None:
         for one in [table] if self._only else reversed(hierarchy_of(self._c.catalog, table)):
             await self._do(one, action)
 
@@ -68,12 +68,12 @@ class AlterRecursion:
             )
 
     def _must_own(
-        self, table: TableDesc, name: str, givers: Callable[[Catalog, TableDesc, str], list[TableDesc]]
+        self, table: TableDesc, name: str, parents_with: Callable[[Catalog, TableDesc, str], list[TableDesc]]
     ) -> None:
         """Raise 42P16 if a table of the hierarchy inherits the column or CHECK from a table outside it."""
-        family = {one.id: one for one in hierarchy_of(self._c.catalog, table)}
-        for one in family.values():
-            if any(giver.id not in family for giver in givers(self._c.catalog, one, name)):
+        hierarchy = {one.id: one for one in hierarchy_of(self._c.catalog, table)}
+        for one in hierarchy.values():
+            if any(parent.id not in hierarchy for parent in parents_with(self._c.catalog, one, name)):
                 raise _inherited(one, name)
         self._refuse_only(table)
 
@@ -83,8 +83,10 @@ class AlterRecursion:
             case ast.AddColumn():
                 await self._add_column(table, action)
             case ast.DropColumn(name=name) | ast.DropConstraint(name=name):
-                givers = parents_with_column if isinstance(action, ast.DropColumn) else check_givers
-                if givers(self._c.catalog, table, name):
+                parents_with = (
+                    parents_with_column if isinstance(action, ast.DropColumn) else parents_with_check
+                )
+                if parents_with(self._c.catalog, table, name):
                     raise _inherited(table, name)
                 await self._drop(table, action)
             case ast.SetType(column=name) | ast.RenameColumn(old=name) | ast.DropExpression(column=name):
@@ -92,24 +94,24 @@ class AlterRecursion:
                 self._must_own(table, name, parents_with_column)
                 for one in hierarchy_of(self._c.catalog, table) if isinstance(action, ast.SetType) else ():
                     _refuse_key_column(one, name)
-                await self._everywhere(table, action)
+                await self._apply_to_hierarchy(table, action)
             case ast.SetNotNull():
                 await self._set_not_null(table, action)
             case ast.SetDefault():
-                await self._everywhere(table, action)
-            case ast.RenameConstraint(old=name) if name in handed_checks(table):
-                self._must_own(table, name, check_givers)
-                await self._everywhere(table, action)
-            case ast.ValidateConstraint(name=name) if name in handed_checks(table):
+                await self._apply_to_hierarchy(table, action)
+            case ast.RenameConstraint(old=name) if name in inheritable_checks(table):
+                self._must_own(table, name, parents_with_check)
+                await self._apply_to_hierarchy(table, action)
+            case ast.ValidateConstraint(name=name) if name in inheritable_checks(table):
                 self._refuse_only(table)
-                await self._everywhere(table, action)
+                await self._apply_to_hierarchy(table, action)
             case ast.AddConstraint():
                 await self._add_constraint(table, action)
             case EnableTrigger() if table.strategy and not self._only:
                 await self._do(table, action)
                 for trigger in table.triggers:
                     if trigger.for_each_row and action.name in (None, trigger.name):
-                        await self._everywhere(table, replace(action, name=trigger.name))
+                        await self._apply_to_hierarchy(table, replace(action, name=trigger.name))
             case _:
                 await self._do(table, action)
 
@@ -121,37 +123,39 @@ class AlterRecursion:
             action.not_null and all(column_of(one, name).not_null for one in self._children(table))
         ):
             self._refuse_only(table)
-        await self._everywhere(table, action)
+        await self._apply_to_hierarchy(table, action)
 
     async def _add_column(self, table: TableDesc, action: ast.AddColumn) -> None:
         if table.bound is not None:
             raise sql_error("42809", "cannot add column to a partition")
         await self._do(table, action)
-        if action.column.name in shown_columns(table) or not table.child_ids:
+        if action.column.name in visible_columns(table) or not table.child_ids:
             return
         self._refuse_only(table)
         column = column_of(self._now(table), action.column.name)
         if column.identity:
             raise sql_error("42P16", "cannot add an identity column to a table that has children")
-        await self._hand_column(
-            table, column, _definition(handed_column(self._c, self._now(table), column), action.column)
+        await self._add_column_to_children(
+            table, column, _definition(inherited_column(self._c, self._now(table), column), action.column)
         )
-        await self._hand_new_checks(table)
+        await self._add_checks_to_children(table)
 
-    async def _hand_column(self, table: TableDesc, column: ColumnDesc, definition: ast.ColumnDef) -> None:
+    async def _add_column_to_children(
+        self, table: TableDesc, column: ColumnDesc, definition: ast.ColumnDef
+    ) -> None:
         for child in self._children(table):
-            if own := shown_columns(child).get(column.name):
+            if own := visible_columns(child).get(column.name):
                 must_be_alike(own, column)
                 self._c.note(f'merging definition of column "{own.name}" for child "{child.name}"')
                 continue
             await self._do(child, ast.AddColumn(definition))
             child = self._now(child)
             self._c.apply([with_column(child, replace(column_of(child, column.name), local=False))])
-            await self._hand_column(child, column, definition)
+            await self._add_column_to_children(child, column, definition)
 
     async def _add_constraint(self, table: TableDesc, action: ast.AddConstraint) -> None:
         node = action.constraint
-        known = handed_checks(table).get(node.name or "")
+        known = inheritable_checks(table).get(node.name or "")
         if isinstance(node, ast.Check) and known is not None and not known.local and table.bound is None:
             given = CheckDesc(
                 known.name, define_check(self._c.statement(), table, node.expr), no_inherit=node.no_inherit
@@ -168,11 +172,11 @@ class AlterRecursion:
         for name in node.columns if isinstance(node, ast.PrimaryKey) else ():
             await self._set_not_null(table, ast.SetNotNull(name, True))
         await self._do(table, action)
-        await self._hand_new_checks(table)
+        await self._add_checks_to_children(table)
 
-    async def _hand_new_checks(self, before: TableDesc) -> None:
-        for name, check in handed_checks(self._now(before)).items():
-            if name in handed_checks(before):
+    async def _add_checks_to_children(self, before: TableDesc) -> None:
+        for name, check in inheritable_checks(self._now(before)).items():
+            if name in inheritable_checks(before):
                 continue
             self._refuse_only(before)
             for child in self._children(before):
@@ -190,7 +194,7 @@ class AlterRecursion:
                 if own is None or child.bound is not None:
                     made = next(one for one in self._now(child).checks if one.name == name)
                     self._c.apply([with_check(self._now(child), replace(made, local=False))])
-                await self._hand_new_checks(child)
+                await self._add_checks_to_children(child)
 
     async def _drop(self, table: TableDesc, action: ast.DropColumn | ast.DropConstraint) -> None:
         """Drop a column or constraint recursively. A child keeps one that is local or that another parent also has."""
@@ -198,20 +202,20 @@ class AlterRecursion:
             _refuse_key_column(table, action.name)
         await self._do(table, action)
         now = self._now(table)
-        checks = [name for name in handed_checks(table) if name not in handed_checks(now)]
-        columns = [name for name in shown_columns(table) if name not in shown_columns(now)]
+        checks = [name for name in inheritable_checks(table) if name not in inheritable_checks(now)]
+        columns = [name for name in visible_columns(table) if name not in visible_columns(now)]
         if table.strategy and (checks or columns):
             self._refuse_only(table)
         for name in checks:
             for child in self._children(table):
-                check = handed_checks(child).get(name)
+                check = inheritable_checks(child).get(name)
                 if check and self._only:
                     self._c.apply([with_check(child, replace(check, local=True))])
-                elif check and not check.local and not check_givers(self._c.catalog, child, name):
+                elif check and not check.local and not parents_with_check(self._c.catalog, child, name):
                     await self._drop(child, ast.DropConstraint(name))
         for name in columns:
             for child in self._children(table):
-                column = shown_columns(child).get(name)
+                column = visible_columns(child).get(name)
                 if column and self._only:
                     self._c.apply([with_column(child, replace(column, local=True))])
                 elif column and not column.local and not parents_with_column(self._c.catalog, child, name):

@@ -17,12 +17,12 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, 
 from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
-from txndb.sql.ddl.constraints import again
+from txndb.sql.ddl.constraints import current_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import constraint_name, constraint_names
 from txndb.sql.ddl.definitions import define_when
-from txndb.sql.ddl.foreign_keys import test_rows, without
-from txndb.sql.ddl.recursion.indexes import clone_indexes, take_in_indexes
+from txndb.sql.ddl.foreign_keys import remove_foreign_keys, test_rows
+from txndb.sql.ddl.recursion.indexes import clone_indexes, register_partitioned_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
 
@@ -34,26 +34,30 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
     for table in _changed(c, before):
         was = old.get(table.id)
         if isinstance(was, TableDesc) and was.bound and table.bound:
-            _must_keep_copies(table_of(c.catalog, table.parent_ids[0]), was, table)
+            _check_clones_remain(table_of(c.catalog, table.parent_ids[0]), was, table)
     for parent in _partitioned(c, before):
-        take_in_indexes(c, parent, only=only and parent.name == cast(ast.AlterTable, node).table.name)
+        register_partitioned_indexes(
+            c, parent, only=only and parent.name == cast(ast.AlterTable, node).table.name
+        )
         for child in children_of(c.catalog, parent):
             new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
-            await clone_indexes(c, again(c, parent), again(c, child), new=new, cascade=cascade)
+            await clone_indexes(
+                c, current_table(c, parent), current_table(c, child), new=new, cascade=cascade
+            )
     for parent in _partitioned(c, before):
         for child in children_of(c.catalog, parent):
-            await _hand_foreign_keys(c, parent, again(c, child))
-            await _hand_triggers(c, parent, again(c, child))
+            await _clone_foreign_keys(c, parent, current_table(c, child))
+            await _clone_triggers(c, parent, current_table(c, child))
     for parent in _partitioned(c, before):
         referenced = bool(parent.referenced_by) or parent.ancestor_is_referenced
         for child in children_of(c.catalog, parent):
             _put(c, replace(child, ancestor_is_referenced=referenced))
     for table in _changed(c, before):
-        _must_suit_family(table)
+        _check_hierarchy(table)
 
 
 def _put(c: DdlContext, table: TableDesc) -> None:
-    if table != again(c, table):
+    if table != current_table(c, table):
         c.apply([table])
 
 
@@ -65,10 +69,10 @@ def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
     """Yield the partitioned tables at or below the changed ones, parents first, each in its current state."""
     for top in _changed(c, before):
         if top.strategy:
-            yield from (again(c, one) for one in hierarchy_of(c.catalog, top) if one.strategy)
+            yield from (current_table(c, one) for one in hierarchy_of(c.catalog, top) if one.strategy)
 
 
-def _must_suit_family(table: TableDesc) -> None:
+def _check_hierarchy(table: TableDesc) -> None:
     if table.strategy and any(check.no_inherit for check in table.checks):
         raise sql_error("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
     if (table.strategy or table.parent_ids) and any(
@@ -79,7 +83,7 @@ def _must_suit_family(table: TableDesc) -> None:
         )
 
 
-def _must_keep_copies(parent: TableDesc, was: TableDesc, now: TableDesc) -> None:
+def _check_clones_remain(parent: TableDesc, was: TableDesc, now: TableDesc) -> None:
     originals = {one.stable_id if isinstance(one, IndexDesc) else one.id for one in _parts(parent)}
     copies = {one.parent_id: one for one in _parts(now)}
     for one in _parts(was):
@@ -98,11 +102,11 @@ def _parts(table: TableDesc) -> list[IndexDesc | ForeignKeyDesc | TriggerDesc]:
     return [*table.named_indexes, *table.foreign_keys, *table.triggers]
 
 
-async def _hand_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
     known = {0, *(key.id for key in parent.foreign_keys)}
-    _put(c, without(c, child, [key for key in child.foreign_keys if key.parent_id not in known]))
+    _put(c, remove_foreign_keys(c, child, [key for key in child.foreign_keys if key.parent_id not in known]))
     for key in parent.foreign_keys:
-        child = again(c, child)
+        child = current_table(c, child)
         wanted = replace(
             key,
             columns=positions_in(child, parent, key.columns),
@@ -135,10 +139,10 @@ async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc)
     c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
     other = table_of(c.catalog, key.table_id)
     _put(c, replace(other, referenced_by=tuple(dict.fromkeys((*other.referenced_by, table.id)))))
-    await test_rows(c, again(c, table), key)
+    await test_rows(c, current_table(c, table), key)
 
 
-async def _hand_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+async def _clone_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
     """Clone the parent's row triggers to a partition. Each clone keeps its own enabled state."""
     copies = {trigger.parent_id: trigger for trigger in child.triggers}
     child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.catalog.inheritance import children_of, index_above, parents_of
-from txndb.sql.ddl.constraints import add_constraint, again
+from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
+from txndb.sql.ddl.constraints import add_constraint, current_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import syntax_of
 from txndb.sql.ddl.dependents import drop_objects
@@ -29,7 +29,7 @@ def _with_index(table: TableDesc, index: IndexDesc) -> TableDesc:
     return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
 
 
-def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
+def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
     """Check and register a partitioned table's new indexes. With ONLY, they are invalid until parts are attached."""
     for index in table.named_indexes:
         if index.stable_id:
@@ -57,7 +57,7 @@ def _definition(c: DdlContext, table: TableDesc, index: IndexDesc) -> ast.Create
             _held(c, table, position),
             down,
             None if at not in index.reversed_nulls else "LAST" if down else "FIRST",
-            index.classes[at] if index.classes else "",
+            index.opclasses[at] if index.opclasses else "",
         )
         for at, (position, down) in enumerate(zip(index.columns, index.descending, strict=True))
     )
@@ -72,7 +72,7 @@ def _definition(c: DdlContext, table: TableDesc, index: IndexDesc) -> ast.Create
     )
 
 
-def _may_be_part(
+def _can_attach(
     c: DdlContext, child: TableDesc, part: IndexDesc, parent: TableDesc, whole: IndexDesc
 ) -> bool:
     kind = part.constraint >= whole.constraint and part.deferral == whole.deferral and not part.operators
@@ -83,7 +83,9 @@ def _name(c: DdlContext, table: TableDesc, name: str) -> ast.Name:
     return ast.Name((c.catalog.descriptors[table.schema_id].name, name))
 
 
-async def _make_part(c: DdlContext, child: TableDesc, parent: TableDesc, whole: IndexDesc) -> IndexDesc:
+async def _make_child_index(
+    c: DdlContext, child: TableDesc, parent: TableDesc, whole: IndexDesc
+) -> IndexDesc:
     names, primary = tuple(parent.column_at(p).name for p in whole.columns), whole.id == parent.primary.id
     if whole.constraint:
         deferral: Any = next(word for word, letter in DEFERRALS.items() if letter == whole.deferral)
@@ -95,7 +97,7 @@ async def _make_part(c: DdlContext, child: TableDesc, parent: TableDesc, whole: 
         c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
     else:
         await create_index(c, replace(_definition(c, parent, whole), table=_name(c, child, child.name)))
-    return again(c, child).primary if primary else again(c, child).indexes[-1]
+    return current_table(c, child).primary if primary else current_table(c, child).indexes[-1]
 
 
 async def clone_indexes(
@@ -103,16 +105,16 @@ async def clone_indexes(
 ) -> None:
     """Match a partition's indexes to its parent's. A `new` partition also gets parts for invalid indexes."""
     for part in child.named_indexes:
-        if part.parent_id and index_above(c.catalog, child, part) is None:
-            now = next(one for one in again(c, child).named_indexes if one.name == part.name)
+        if part.parent_id and parent_index(c.catalog, child, part) is None:
+            now = next(one for one in current_table(c, child).named_indexes if one.name == part.name)
             await drop_objects(c, [Address(child.id, "index", now.id)], cascade=cascade)
     for whole in parent.named_indexes:
-        child = again(c, child)
+        child = current_table(c, child)
         if (whole.valid or new) and _part_of(child, whole) is None:
             free = (one for one in child.named_indexes if one.valid and not one.parent_id)
-            found = next((one for one in free if _may_be_part(c, child, one, parent, whole)), None)
-            part = found or await _make_part(c, child, parent, whole)
-            c.apply([_with_index(again(c, child), replace(part, parent_id=whole.stable_id))])
+            found = next((one for one in free if _can_attach(c, child, one, parent, whole)), None)
+            part = found or await _make_child_index(c, child, parent, whole)
+            c.apply([_with_index(current_table(c, child), replace(part, parent_id=whole.stable_id))])
 
 
 def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
@@ -136,7 +138,7 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
         raise sql_error("42809", message)
     if child.id not in parent.child_ids or _part_of(child, whole) != (part if part.parent_id else None):
         raise sql_error("55000", message, detail="Each partition has one part, and each part one parent.")
-    if not _may_be_part(c, child, part, parent, whole):
+    if not _can_attach(c, child, part, parent, whole):
         raise sql_error("42P17", message, detail="Their definitions differ.")
     c.apply([_with_index(child, replace(part, parent_id=whole.stable_id))])
     _validate(c, parent, whole)
@@ -145,5 +147,5 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
 def _validate(c: DdlContext, table: TableDesc, whole: IndexDesc) -> None:
     if all((part := _part_of(child, whole)) and part.valid for child in children_of(c.catalog, table)):
         c.apply([_with_index(table, replace(whole, valid=True))])
-        if above := index_above(c.catalog, table, whole):
+        if above := parent_index(c.catalog, table, whole):
             _validate(c, parents_of(c.catalog, table)[0], above)

@@ -40,7 +40,7 @@ class ResultRelation:
         self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)
         self.writer = RowWriter(self.codec, [position for position, _ in generated])
         if row_at_a_time:
-            self.writer.tells = False  # `ModifyState` queues the checks of all rows together
+            self.writer.queues_after_checks = False  # `ModifyState` queues the checks of all rows together
         self._unique = [self.codec.primary] if self.table.has_primary_key else []
         self._unique += self.writer.unique
         self._arbiters: list[IndexCodec] = []
@@ -183,8 +183,8 @@ class ResultRelation:
         except SqlError:
             txn.rollback_to(mark)
             raise
-        self.writer.tell(x, [], inserted)
-        self.writer.tell(x, old, updated)
+        self.writer.queue_after_checks(x, [], inserted)
+        self.writer.queue_after_checks(x, old, updated)
         return results
 
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import positions_in, reshaper, shown_columns
+from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_condition, row_tuple
 from txndb.sql.executor.context import ExecContext
@@ -32,7 +32,7 @@ class ChildRelation(ResultRelation):
         self._from_root = batch_project(Codegen(layout, builder.param_count), plan.from_root)
         self._to_root = reshaper(plan.table, root)
         self._out_of_bounds = dict(self.constraints.checks).get(PARTITION_CHECK)
-        visible = [column.position for column in shown_columns(root).values()]
+        visible = [column.position for column in visible_columns(root).values()]
         self._positions = dict(zip(visible, positions_in(plan.table, root, visible), strict=True))
 
     async def from_root(self, rows: Rows, x: ExecContext) -> Rows:

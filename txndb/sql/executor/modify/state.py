@@ -116,7 +116,7 @@ class ModifyState:
             for child, numbers in (await router.route_batch(rows, x))[0].items():
                 await child.lock_new_keys(await child.from_root([rows[at] for at in numbers], x), x)
         for at, row in enumerate(rows):
-            await x.give_way(ROW_WORK)
+            await x.yield_to_loop(ROW_WORK)
             try:
                 await self._insert(row)
             except SqlError as error:
@@ -127,7 +127,7 @@ class ModifyState:
         """Process the input of an UPDATE, DELETE or MERGE."""
         x, dml = self._x, self._dml
         for row in rows:
-            await x.give_way(ROW_WORK)
+            await x.yield_to_loop(ROW_WORK)
             action = next(
                 (a for a in dml.actions if a.applies is None or a.applies(row, x.params, x.env)), None
             )

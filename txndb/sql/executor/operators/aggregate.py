@@ -225,7 +225,7 @@ class HashAggregate(Operator):
                 hold.clear()
                 groups = {last: open_group}
         for rows in self._finished(groups):
-            await x.give_way(len(rows))
+            await x.yield_to_loop(len(rows))
             yield rows
         if aside is None:
             return
@@ -246,7 +246,7 @@ class HashAggregate(Operator):
                 known.append(row)
             else:
                 await aside.add(key, row)
-        await x.give_way(len(batch))
+        await x.yield_to_loop(len(batch))
         return known
 
     def _finished(self, groups: Groups) -> Iterator[Rows]:
@@ -364,7 +364,7 @@ class FinalAggregate(Operator):
                 (*key, *[final(state) for final, state in zip(finals, states, strict=True)])
                 for key, states in part
             ]
-            await x.give_way(len(part))
+            await x.yield_to_loop(len(part))
 
     def _combine(self, groups: dict[Any, list[Any]], found: list[list[Any]]) -> None:
         """Merge the partial groups of one page into `groups`."""

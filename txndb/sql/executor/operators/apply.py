@@ -45,7 +45,7 @@ class HashedSubPlan:
             else:
                 for row, key in zip(batch, keys, strict=True):
                     sets.setdefault(key, []).append(row[0])
-            await x.give_way(0)
+            await x.yield_to_loop(0)
             if hold.add(rows_bytes(batch)):
                 table.clear()
                 hold.clear()
@@ -158,7 +158,7 @@ class Apply(Operator):
                     if not (self.may_fail and _is_data_error(error)):
                         raise
                     value = memo[token] = SubqueryFailure(error.code, error.message, error.detail, error.hint)
-                await x.give_way(1)
+                await x.yield_to_loop(1)
                 size += (added := value_bytes(value) + value_bytes(key))
                 if key and hold.add(added):
                     memo.clear()
@@ -171,7 +171,7 @@ class Apply(Operator):
                 out.append((*row, *([None] * self.width)))
             if out and (size >= BATCH_BYTES or len(out) >= PAUSE_ROWS):
                 yield out
-                await x.give_way(len(out))
+                await x.yield_to_loop(len(out))
                 out, size = [], 0
         if out:
             yield out

@@ -41,7 +41,7 @@ class Operator:
         rows = await self.collect(x)
         for at in range(0, len(rows), PAUSE_ROWS):
             yield rows[at : at + PAUSE_ROWS]
-            await x.give_way(0)
+            await x.yield_to_loop(0)
 
     async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
         """Yield the rows in batches, without the first `skip`."""
@@ -75,7 +75,7 @@ class Generated(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         rows: Iterator[Row] = await x.call(self.make, ())
         while batch := list(islice(rows, PAUSE_ROWS)):
-            await x.give_way(len(batch))
+            await x.yield_to_loop(len(batch))
             yield batch
 
 
@@ -159,7 +159,7 @@ class WideProject(Operator):
                 rows, count = await x.call(self.make, batch)
                 yield rows
                 if batch := batch[count:]:
-                    await x.give_way(PAUSE_ROWS)
+                    await x.yield_to_loop(PAUSE_ROWS)
 
 
 class Limit(Operator):
@@ -207,7 +207,7 @@ class UnionAll(Operator):
         for operator in self.inputs:
             async for batch in operator.batches(x):
                 yield batch
-            await x.give_way(16)
+            await x.yield_to_loop(16)
 
 
 class Shared(Operator):
@@ -231,7 +231,7 @@ class Shared(Operator):
             x.shared[self.number] = store
         async for batch in store.batches(PAUSE_ROWS):
             yield batch
-            await x.give_way(len(batch))
+            await x.yield_to_loop(len(batch))
 
 
 class OneRowPerBatch(Operator):

@@ -35,7 +35,7 @@ class Distinct(Operator):
                         turn += 1
                         if key not in seen:
                             await aside.add(key, (turn, key, row))
-                    await x.give_way(len(batch))
+                    await x.yield_to_loop(len(batch))
                     continue
                 kept: Rows = []
                 for row, key in zip(batch, keys, strict=True):
@@ -67,6 +67,6 @@ async def _first(x: ExecContext, hold: Any, refs: Any) -> AsyncIterator[tuple[li
                 seen.add(key)
                 turns.append(turn)
                 rows.append(row)
-        await x.give_way(len(rows))
+        await x.yield_to_loop(len(rows))
         if rows:
             yield [turns], rows

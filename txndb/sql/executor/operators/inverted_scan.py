@@ -54,7 +54,7 @@ class InvertedScan(Operator):
         seen: set[bytes] = set()
         for starts in wanted:
             start = await _rarest(x, starts)
-            await x.give_way(FETCHED_ROWS)
+            await x.yield_to_loop(FETCHED_ROWS)
             async for entries in x.view.scan(start, prefix_end(start), lock=Lock.NONE):
                 keys = [self.table.primary.prefix + key[len(start) :] for key, _ in entries]
                 if len(wanted) > 1:
@@ -65,7 +65,7 @@ class InvertedScan(Operator):
                     async for found in self.fetcher.rows(
                         x, self.table, keys[first : first + FETCHED_ROWS], self.lock
                     ):
-                        await x.give_way(8 * len(found))  # looked up one by one, and mostly large
+                        await x.yield_to_loop(8 * len(found))  # looked up one by one, and mostly large
                         if rows := self.keep(found, x.params, x.env):
                             yield rows
 

@@ -72,7 +72,7 @@ class HashJoin(Operator):
             async for batch in self.left.batches(x):
                 async for rows, _ in self._probe(x, table, batch, await x.call(self.left_key, batch)):
                     yield rows
-                await x.give_way(0)
+                await x.yield_to_loop(0)
             if table.matched is not None:
                 rest = _unmatched(right, table.matched, self.left_width)
                 if rest:
@@ -83,7 +83,7 @@ class HashJoin(Operator):
         for first in range(0, len(right), PAUSE_ROWS):
             piece = right[first : first + PAUSE_ROWS]
             table.add(piece, await x.call(self.right_key, piece))
-            await x.give_way(0)
+            await x.yield_to_loop(0)
         return table
 
     async def _probe(
@@ -116,8 +116,8 @@ class HashJoin(Operator):
             if len(out) >= PAUSE_ROWS:
                 yield out, places
                 out, places = [], []
-                await x.give_way(PAUSE_ROWS)
-        await x.give_way(len(batch) + len(out))
+                await x.yield_to_loop(PAUSE_ROWS)
+        await x.yield_to_loop(len(batch) + len(out))
         if out:
             yield out, places
 
@@ -133,11 +133,11 @@ class HashJoin(Operator):
                 yield [()] * (
                     len(piece) if padding is not None else sum(map(table.first.__contains__, piece))
                 )
-                await x.give_way(PAUSE_ROWS)
+                await x.yield_to_loop(PAUSE_ROWS)
                 continue
             if not more:
                 yield [row + other for row, key in pairs if (other := find(key, padding)) is not None]
-                await x.give_way(PAUSE_ROWS)
+                await x.yield_to_loop(PAUSE_ROWS)
                 continue
             out: Rows = []
             for row, key in pairs:
@@ -151,9 +151,9 @@ class HashJoin(Operator):
                         if len(out) >= PAUSE_ROWS:
                             yield out
                             out = []
-                            await x.give_way(PAUSE_ROWS)
+                            await x.yield_to_loop(PAUSE_ROWS)
             yield out
-            await x.give_way(PAUSE_ROWS)
+            await x.yield_to_loop(PAUSE_ROWS)
 
     async def _in_parts(
         self, x: ExecContext, hold: MemoryAccount, right: Rows, stream: AsyncIterator[Rows]
@@ -170,7 +170,7 @@ class HashJoin(Operator):
                     if key is not None or self.kind == "FULL":
                         await rights.add(key, (count, key, row))
                     count += 1
-                await x.give_way(len(piece))
+                await x.yield_to_loop(len(piece))
             hold.clear()
             more = await anext(stream, None)
         count = 0
@@ -179,7 +179,7 @@ class HashJoin(Operator):
                 if key is not None or self.kind != "INNER":
                     await lefts.add(key, (count, key, row))
                 count += 1
-            await x.give_way(len(batch))
+            await x.yield_to_loop(len(batch))
         await rights.finish()
         await lefts.finish()
         runs = []
@@ -202,7 +202,7 @@ class HashJoin(Operator):
             table.add(
                 right[first : first + PAUSE_ROWS], [key for _, key, _ in given[first : first + PAUSE_ROWS]]
             )
-            await x.give_way(PAUSE_ROWS)
+            await x.yield_to_loop(PAUSE_ROWS)
         for ref in lefts:
             batch = await hold.read(ref)
             keys = [key for _, key, _ in batch]
@@ -284,7 +284,7 @@ class LoopJoin(Operator):
                         others = right.rows if ref is None else await hold.read(ref)
                         hits = None if matched is None else matched.setdefault(number, bytearray(len(others)))
                         out = self._join(x, row, others, hits)
-                        await x.give_way(len(others) + 1)
+                        await x.yield_to_loop(len(others) + 1)
                         if out:
                             found = True
                             yield out

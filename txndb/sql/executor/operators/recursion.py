@@ -27,7 +27,7 @@ class Recursive(Operator):
         while rows:
             for at in range(0, len(rows), PAUSE_ROWS):
                 yield rows[at : at + PAUSE_ROWS]
-            await x.give_way(PAUSE_ROWS // 16)  # an iteration costs more than its few rows
+            await x.yield_to_loop(PAUSE_ROWS // 16)  # an iteration costs more than its few rows
             outer = x.working.get(self.number)
             x.working[self.number] = rows
             try:

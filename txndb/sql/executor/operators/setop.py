@@ -44,12 +44,12 @@ class SetOperation(Operator):
             counts = Counter[Any]()
             async for batch in right.batches(PAUSE_ROWS):
                 counts.update(await x.call(self.key, batch))
-                await x.give_way(0)
+                await x.yield_to_loop(0)
             async for batch in left.batches(PAUSE_ROWS):
                 pairs = zip(batch, await x.call(self.key, batch), strict=True)
                 if rows := [row for row, key in pairs if self._remains(key, counts)]:
                     yield rows
-                await x.give_way(0)
+                await x.yield_to_loop(0)
 
     def _remains(self, key: Any, counts: Counter[Any]) -> bool:
         """Whether the next left row of this key is in the result. It uses up the right rows that it matches."""
@@ -69,7 +69,7 @@ class SetOperation(Operator):
             for row, key in zip(batch, await x.call(self.key, batch), strict=True):
                 await parts.add(key, (turn, key, row))
                 turn += 1
-            await x.give_way(len(batch))
+            await x.yield_to_loop(len(batch))
         await parts.finish()
         store.rows = []
         return parts.refs
@@ -81,8 +81,8 @@ class SetOperation(Operator):
         counts = Counter[Any]()
         for ref in rights:
             counts.update(key for _, key, _ in await hold.read(ref))
-            await x.give_way(PAUSE_ROWS)
+            await x.yield_to_loop(PAUSE_ROWS)
         for ref in lefts:
             if kept := [(turn, row) for turn, key, row in await hold.read(ref) if self._remains(key, counts)]:
                 yield [[turn for turn, _ in kept]], [row for _, row in kept]
-            await x.give_way(PAUSE_ROWS)
+            await x.yield_to_loop(PAUSE_ROWS)

@@ -73,7 +73,7 @@ class Window(Operator):
             rows += batch[first:]
             _check(rows)
             resident = resident or ResidentRows(x.holding().budget, "a window's partition")
-            await resident.add(batch[first:], x.give_way)
+            await resident.add(batch[first:], x.yield_to_loop)
         if rows:
             yield rows
 
@@ -124,7 +124,7 @@ class Function:
         values: list[Any] = []
         while piece := list(islice(made, PAUSE_ROWS)):
             values += piece
-            await x.give_way(len(piece))
+            await x.yield_to_loop(len(piece))
         return values
 
     async def _wide_args(self, x: ExecContext, rows: Rows) -> Rows:
@@ -134,8 +134,8 @@ class Function:
         while len(args) < len(rows):
             made, _ = await x.call(self.args, rows[len(args) : len(args) + PAUSE_ROWS])
             args += made
-            await resident.add(made, x.give_way)
-            await x.give_way(0)
+            await resident.add(made, x.yield_to_loop)
+            await x.yield_to_loop(0)
         return args
 
     def _values(

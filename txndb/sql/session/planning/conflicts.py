@@ -29,7 +29,9 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
                 values = key_decoder(index.descending)(error.key, offset)
             except (ValueError, IndexError):
                 values = ()  # a span boundary, or only a key prefix
-            if index.classes or any(key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042):
+            if index.opclasses or any(
+                key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042
+            ):
                 values = ()  # the key does not encode the values themselves
             if not info.acl_checker(catalog).may_see(table, index.columns):
                 values = ()
