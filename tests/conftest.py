@@ -46,7 +46,7 @@ def no_world_is_left() -> Iterator[None]:
     yield
     worlds = sys.modules.get("tests.cluster.leaseworld")
     if worlds is not None:
-        worlds.bury_worlds()
+        worlds.dispose_worlds()
 
 
 @pytest.fixture(autouse=True)

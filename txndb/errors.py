@@ -60,7 +60,7 @@ class TxndbError(Exception):
         self.row: int | None = None
         """The input row of an INSERT that caused the error."""
 
-    def showing(self, table: object, positions: Sequence[int]) -> Self:
+    def restrict_detail_to(self, table: object, positions: Sequence[int]) -> Self:
         """Restrict the detail to roles that may read these columns."""
         self.shown = table, positions
         return self

@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.cluster.leaseworld import bury_worlds, leased
+from tests.cluster.leaseworld import dispose_worlds, leased
 from txndb.errors import SqlError
 
 
 @pytest.fixture
 def world():
     yield leased()
-    bury_worlds()
+    dispose_worlds()
 
 
 def delete_and_wait(world, seconds):

@@ -32,11 +32,11 @@ _unburied: list[tuple[VirtualLoop, ExitStack]] = []
 """Loops, and what puts back the rules that their worlds are without."""
 
 
-def bury_worlds() -> None:
+def dispose_worlds() -> None:
     """End every world there was: what it left unfinished would else be collected, and clean up, inside another one."""
     while _unburied:
         loop, rules = _unburied.pop()
-        loop.bury()
+        loop.dispose()
         rules.close()
 
 
@@ -56,7 +56,7 @@ class LeaseWorld:
     ) -> None:
         """A `seed` divisible by three puts each node on a host of its own. The last nodes may begin later: `join`. All
         run a program that speaks this version."""
-        bury_worlds()
+        dispose_worlds()
         self.loop = VirtualLoop()
         rules = ExitStack()
         _unburied.append((self.loop, rules))

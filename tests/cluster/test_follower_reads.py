@@ -53,7 +53,7 @@ def test_no_follower_shows_half_a_transaction(monkeypatch):
             Leaseholder,
             "handle",
             lambda self, request, who: (
-                self._not_leading() if type(request) is api.Resolve else handle(self, request, who)
+                self._redirect() if type(request) is api.Resolve else handle(self, request, who)
             ),
         )
         world.sql("UPDATE t SET v = 'new'")

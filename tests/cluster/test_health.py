@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.cluster.leaseworld import bury_worlds, leased
+from tests.cluster.leaseworld import dispose_worlds, leased
 from txndb.sql.session.statement_stats import KINDS_MAX, Statements, for_log
 
 
 @pytest.fixture
 def world():
     yield leased()
-    bury_worlds()
+    dispose_worlds()
 
 
 def logged(world, text):

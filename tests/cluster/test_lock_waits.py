@@ -17,7 +17,7 @@ def world() -> Iterator[LeaseWorld]:
     made = LeaseWorld()
     made.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 10)")
     yield made
-    made.loop.bury()
+    made.loop.dispose()
     made.loop.close()
 
 

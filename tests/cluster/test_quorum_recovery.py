@@ -44,9 +44,9 @@ def test_a_range_whose_replica_here_is_uninitialized_is_named():
     world.isolate(3)
     node.store.uninitialize(node.store.slots[2])
     world.pause(3)
-    salvage = QuorumRecovery(node.env, node.engine, [1, 2])
-    assert [one.descriptor.range_id for one in salvage.findings()] == [1]
-    assert [one.range_id for one in salvage.elsewhere()] == [2]
+    recovery = QuorumRecovery(node.env, node.engine, [1, 2])
+    assert [one.descriptor.range_id for one in recovery.findings()] == [1]
+    assert [one.range_id for one in recovery.ranges_without_state()] == [2]
 
 
 def test_no_object_id_or_hidden_key_is_used_again():

@@ -20,7 +20,7 @@ from txndb.ids import NodeId
 from txndb.limits import PEER_QUEUE_BYTES_MAX
 from txndb.server.peers import links, rpc
 from txndb.server.peers.handshake import MAGIC, VERSION, Hello, decode_welcome, encode_hello
-from txndb.server.peers.links import Local, Peer
+from txndb.server.peers.links import LocalEndpoint, Peer
 from txndb.server.peers.rpc import RpcClient, SnapshotHead
 from txndb.server.peers.transport import ServerTransport
 
@@ -171,7 +171,7 @@ def test_a_name_that_the_resolver_does_not_take_ends_no_peer(monkeypatch: pytest
     async def story() -> None:
         b = (await Member(2).listen()).start()
         complained, received = asyncio.Event(), Recorder()
-        local = Local(NodeId(1), 1, CLUSTER, received, lambda _: complained.set())
+        local = LocalEndpoint(NodeId(1), 1, CLUSTER, received, lambda _: complained.set())
         peer = Peer(local, b.node, "db..example:7433")
         async with asyncio.timeout(WAIT_S):
             await complained.wait()

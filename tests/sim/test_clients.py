@@ -108,7 +108,7 @@ def _raise(error: TxndbError) -> Callable[[], None]:
 def setting() -> Iterator[Setting]:
     made = Setting()
     yield made
-    made.loop.bury()
+    made.loop.dispose()
 
 
 def test_an_acknowledged_commit_is_ok(setting: Setting) -> None:

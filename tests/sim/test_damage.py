@@ -58,7 +58,7 @@ def test_a_damaged_call_has_an_unknown_outcome(answer_only: bool) -> None:
     assert type(task.exception()) is DamagedError
     assert executed == (["hang"] if answer_only else [])
     assert net.loop.problems == []
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_an_error_that_arrives_damaged_is_no_error_of_the_callee() -> None:
@@ -72,7 +72,7 @@ def test_an_error_that_arrives_damaged_is_no_error_of_the_callee() -> None:
         failures.add(type(task.exception()).__name__)
     assert failures == {"InternalError", "DamagedError"}
     assert net.loop.problems == []
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_nodes_restart_and_serve_although_much_of_what_they_ask_arrives_damaged() -> None:

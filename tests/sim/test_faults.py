@@ -41,7 +41,7 @@ def test_a_damaged_frame_ends_the_connection_and_has_no_effect(datagram: bool) -
     net.run(0.1)
     assert net.members[1].got == [(1, b"sound")]
     assert net.loop.problems == []
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_clogged_link_delivers_late_in_order_and_only_it() -> None:
@@ -54,7 +54,7 @@ def test_a_clogged_link_delivers_late_in_order_and_only_it() -> None:
     assert (net.members[0].got, net.members[1].got) == ([(2, b"c")], [])
     net.run(0.3)
     assert net.members[1].got == [(1, b"a"), (1, b"b")]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_healed_network_does_not_wait_for_what_a_slow_link_still_holds() -> None:
@@ -68,7 +68,7 @@ def test_a_healed_network_does_not_wait_for_what_a_slow_link_still_holds() -> No
     net.send(1, 2, b"quick")
     net.run(0.1)
     assert net.members[1].got == [(1, b"quick")]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 # -- disks
@@ -211,7 +211,7 @@ def test_every_event_of_a_process_is_told_while_it_lives() -> None:
     loop.call_soon(lambda: None)
     loop.run_until_us(10)
     assert seen == [0]
-    loop.bury()
+    loop.dispose()
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ def test_timers_run_in_order_of_time_then_of_making() -> None:
     loop.run_until_us(1000)
     assert seen == [(100, "a"), (200, "b"), (300, "c"), (300, "d")]
     assert loop.now_us == 1000
-    loop.bury()
+    loop.dispose()
 
 
 def test_sleep_takes_exactly_its_time_and_nothing_real() -> None:
@@ -33,7 +33,7 @@ def test_sleep_takes_exactly_its_time_and_nothing_real() -> None:
         return times
 
     assert loop.run_until_complete(nap()) == [0, 3_600_000_000, 3_600_000_001, 3_600_100_001, 3_600_100_001]
-    loop.bury()
+    loop.dispose()
 
 
 def test_timers_keep_their_order_when_the_cancelled_ones_are_forgotten() -> None:
@@ -45,7 +45,7 @@ def test_timers_keep_their_order_when_the_cancelled_ones_are_forgotten() -> None
             loop.call_at_us(1000 - number % 500, seen.append, number)
     loop.run_until_us(1000)
     assert seen == sorted(range(0, 5000, 10), key=lambda number: (-(number % 500), number))
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_cancelled_timer_does_not_run_nor_move_time() -> None:
@@ -55,7 +55,7 @@ def test_a_cancelled_timer_does_not_run_nor_move_time() -> None:
     loop.call_later(1.0, lambda: seen.append(loop.now_us))
     loop.run_until_us(10_000_000)
     assert seen == [1_000_000]
-    loop.bury()
+    loop.dispose()
 
 
 def test_asyncio_timeout_and_gather_work() -> None:
@@ -73,7 +73,7 @@ def test_asyncio_timeout_and_gather_work() -> None:
         return both, loop.now_us
 
     assert loop.run_until_complete(main()) == ([2, 1], 2_500_000)
-    loop.bury()
+    loop.dispose()
 
 
 def test_killing_an_incarnation_ends_its_tasks_without_running_finally() -> None:
@@ -105,7 +105,7 @@ def test_killing_an_incarnation_ends_its_tasks_without_running_finally() -> None
     assert seen == []
     assert deaths == ["dead"]
     assert not node.alive
-    loop.bury()
+    loop.dispose()
     assert loop.problems == []
 
 
@@ -124,7 +124,7 @@ def test_a_future_resolved_from_outside_does_not_wake_the_dead() -> None:
     future.set_result(1)
     loop.run_until_us(2)
     assert seen == []
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_paused_incarnation_catches_up_in_order() -> None:
@@ -140,7 +140,7 @@ def test_a_paused_incarnation_catches_up_in_order() -> None:
     loop.call_at_us(500, node.resume)
     loop.run_until_us(1000)
     assert seen == [("node0", 100), ("other", 250), ("node1", 500), ("node2", 500)]
-    loop.bury()
+    loop.dispose()
 
 
 def test_killing_a_paused_incarnation_drops_what_it_would_have_done() -> None:
@@ -161,7 +161,7 @@ def test_killing_a_paused_incarnation_drops_what_it_would_have_done() -> None:
     gc.collect()
     assert seen == []
     assert loop.problems == []
-    loop.bury()
+    loop.dispose()
 
 
 def test_an_exception_in_a_callback_leaves_the_loop() -> None:
@@ -170,7 +170,7 @@ def test_an_exception_in_a_callback_leaves_the_loop() -> None:
     with pytest.raises(ZeroDivisionError):
         loop.run_until_us(10)
     assert loop.now_us == 7
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_process_that_ends_itself_stops_there() -> None:
@@ -187,7 +187,7 @@ def test_a_process_that_ends_itself_stops_there() -> None:
     node.call_soon(seen.append, "after")
     loop.run_until_us(10)
     assert seen == ["before"]
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_task_made_while_the_process_dies_is_no_problem() -> None:
@@ -208,7 +208,7 @@ def test_a_task_made_while_the_process_dies_is_no_problem() -> None:
     gc.collect()
     assert seen == []
     assert loop.problems == []
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_task_exception_that_nobody_takes_is_a_problem() -> None:
@@ -221,7 +221,7 @@ def test_a_task_exception_that_nobody_takes_is_a_problem() -> None:
     loop.run_until_us(1)
     assert len(loop.problems) == 1
     assert "ValueError: lost" in loop.problems[0]
-    loop.bury()
+    loop.dispose()
 
 
 def test_callbacks_without_end_at_one_instant_are_a_livelock() -> None:
@@ -236,7 +236,7 @@ def test_callbacks_without_end_at_one_instant_are_a_livelock() -> None:
     with pytest.raises(LivelockError):
         loop.run_until_us(10)
     assert not task.done()
-    loop.bury()
+    loop.dispose()
 
 
 def test_running_dry_with_a_result_awaited_is_a_deadlock() -> None:
@@ -250,7 +250,7 @@ def test_running_dry_with_a_result_awaited_is_a_deadlock() -> None:
     with pytest.raises(DeadlockError):
         loop.run_forever()
     assert not task.done()
-    loop.bury()
+    loop.dispose()
 
 
 def test_the_same_program_runs_the_same_way() -> None:
@@ -267,7 +267,7 @@ def test_the_same_program_runs_the_same_way() -> None:
             await asyncio.gather(*(worker(number) for number in range(10)))
 
         loop.run_until_complete(main())
-        loop.bury()
+        loop.dispose()
         return order
 
     assert run() == run()

@@ -100,7 +100,7 @@ def test_io_calls_run_in_order_and_take_time() -> None:
     task.result()
     assert [name for name, _ in log] == ["one", "two answered"]
     assert log[1][1] >= 2 * 80
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_failing_io_call_fails_its_future_and_a_bug_leaves_the_loop() -> None:
@@ -121,7 +121,7 @@ def test_a_failing_io_call_fails_its_future_and_a_bug_leaves_the_loop() -> None:
     with pytest.raises(ZeroDivisionError):
         loop.run_until_us(2_000_000)
     del pending
-    loop.bury()
+    loop.dispose()
 
 
 def test_a_crash_finds_an_io_call_done_or_not() -> None:
@@ -136,7 +136,7 @@ def test_a_crash_finds_an_io_call_done_or_not() -> None:
         process.kill()
         loop.run_until_us(1000)
         outcomes.add((bool(done), future.done()))  # type: ignore[attr-defined]
-        loop.bury()
+        loop.dispose()
     assert outcomes == {(True, False), (False, False)}
 
 
@@ -154,7 +154,7 @@ def test_a_stalled_disk_makes_calls_late() -> None:
     process.spawn(main())
     loop.run_until_us(5_000_000)
     assert finished[0] > 2_000_000
-    loop.bury()
+    loop.dispose()
 
 
 @settings(max_examples=40)
@@ -173,4 +173,4 @@ def test_t1_clocks_stay_within_their_bound_and_only_steps_go_back(seed: int, bou
         else:
             clock.step_within_bound(rng)
         wall, monotonic = clock.wall_us(), clock.monotonic_us()
-    loop.bury()
+    loop.dispose()

@@ -45,7 +45,7 @@ def _cut(kind: str, count: int, seed: int) -> set[Link]:
     net.run(60.0)
     assert fault.done()
     assert not any(net.network.is_blocked(*link) for link in everything)
-    net.loop.bury()
+    net.loop.dispose()
     return cut
 
 

@@ -77,7 +77,7 @@ def test_both_sides_hear_of_one_connection() -> None:
     for member in net.members:
         assert sorted(member.ups) == [n for n in (1, 2, 3) if n != member.number]
         assert member.downs == []
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_stream_keeps_the_order_of_frames() -> None:
@@ -87,7 +87,7 @@ def test_a_stream_keeps_the_order_of_frames() -> None:
         net.send(1, 2, frame)
     net.run(2)
     assert net.members[1].got == [(1, frame) for frame in frames]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_datagrams_overtake_get_lost_and_come_twice() -> None:
@@ -101,7 +101,7 @@ def test_datagrams_overtake_get_lost_and_come_twice() -> None:
     assert len(got) > len(set(got))
     assert got != sorted(got)
     assert net.members[1].downs == []
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_lost_frame_breaks_a_stream_which_then_comes_back() -> None:
@@ -118,7 +118,7 @@ def test_a_lost_frame_breaks_a_stream_which_then_comes_back() -> None:
     net.send(1, 2, b"c")
     net.run(1)
     assert second.got == [(1, b"c")]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 @pytest.mark.parametrize("datagram", [False, True])
@@ -136,7 +136,7 @@ def test_nothing_crosses_a_partition_and_healing_restores_it(datagram: bool) -> 
     net.send(1, 2, b"z")
     net.run(1)
     assert net.members[1].got == [(1, b"z")]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_one_way_partition_lets_the_other_way_through() -> None:
@@ -147,7 +147,7 @@ def test_a_one_way_partition_lets_the_other_way_through() -> None:
     net.run(1)
     assert net.members[1].got == []
     assert net.members[0].got == [(2, b"y")]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_overlapping_partitions_end_one_by_one() -> None:
@@ -159,7 +159,7 @@ def test_overlapping_partitions_end_one_by_one() -> None:
     assert not net.network.is_blocked(2, 1)
     net.network.unblock([(1, 2)])
     assert not net.network.is_blocked(1, 2)
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_peers_notice_a_death_and_nothing_reaches_the_dead() -> None:
@@ -177,7 +177,7 @@ def test_peers_notice_a_death_and_nothing_reaches_the_dead() -> None:
     reborn.incarnation.call_soon(reborn.transport.set_address, NodeId(1), first)
     net.run(5)
     assert reborn.ups == [1]
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_members_of_another_cluster_are_not_connected() -> None:
@@ -186,7 +186,7 @@ def test_members_of_another_cluster_are_not_connected() -> None:
     net.members[0].incarnation.call_soon(net.members[0].transport.set_address, NodeId(2), "h2")
     net.run(5)
     assert net.members[0].ups == stranger.ups == []
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def _call(net: Net, method: str, address: str = "h2") -> bytes:
@@ -201,7 +201,7 @@ def test_a_call_returns_what_the_callee_answers_or_its_error() -> None:
     assert _call(net, "echo") == b"echo:p"
     with pytest.raises(InternalError, match="p"):
         _call(net, "fail")
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_call_to_nobody_or_without_answer_is_unavailable() -> None:
@@ -213,7 +213,7 @@ def test_a_call_to_nobody_or_without_answer_is_unavailable() -> None:
     net.network.block([(2, 1)])
     with pytest.raises(UnavailableError, match="in time"):
         _call(net, "echo")
-    net.loop.bury()
+    net.loop.dispose()
     assert net.loop.problems == []
 
 
@@ -233,7 +233,7 @@ def test_a_snapshot_arrives_whole() -> None:
     task = _snapshot(net)
     net.run(2)
     assert task.result() == b"H" + bytes(range(30))
-    net.loop.bury()
+    net.loop.dispose()
 
 
 def test_a_snapshot_to_a_dying_or_unreachable_peer_fails() -> None:
@@ -251,5 +251,5 @@ def test_a_snapshot_to_a_dying_or_unreachable_peer_fails() -> None:
     net.run(2)
     with pytest.raises(TxndbError):
         task.result()
-    net.loop.bury()
+    net.loop.dispose()
     assert net.loop.problems == []

@@ -140,5 +140,5 @@ def test_a_damaged_machine_is_replaced_once():
     for _ in range(2):
         world._replace(host)
         host.kill()
-    world.loop.bury()
+    world.loop.dispose()
     assert host.boots == 1

@@ -12,7 +12,7 @@ def test_a_writer_whose_commit_was_acknowledged_is_not_passed(monkeypatch):
     world.execute(session, "CREATE TABLE t (k int PRIMARY KEY)", "ALTER TABLE t SPLIT AT VALUES (5)")
 
     def unresolving(self, request, who):
-        return self._not_leading() if type(request) is api.Resolve else handle(self, request, who)
+        return self._redirect() if type(request) is api.Resolve else handle(self, request, who)
 
     with monkeypatch.context() as patched:
         patched.setattr(Leaseholder, "handle", unresolving)

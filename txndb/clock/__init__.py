@@ -48,7 +48,7 @@ class Clock:
         self.source = source
         self.error_bound_us = error_bound_us
         self.latest_bound_us = error_bound_us
-        self.outvoted = False
+        self.contradicted = False
         """Most members' clocks contradict this one (`txndb.cluster.clocks.watch`)."""
         self.placed = True
         """False until a node that starts knows whether this is the clock of before
@@ -86,7 +86,7 @@ class Clock:
     def within_bound(self) -> bool:
         """Whether the node's own error is within E, as far as its source and the other members can tell; a node that is
         not must stop serving (rule T1). While E is raised, within the smaller one: beyond it `latest()` may be past."""
-        return self.placed and not self.outvoted and self.source.error_us() <= self.latest_bound_us
+        return self.placed and not self.contradicted and self.source.error_us() <= self.latest_bound_us
 
     def wait_us_until_past(self, timestamp: Timestamp) -> int:
         """Commit wait: microseconds until `earliest()` is past `timestamp`, 0 if it is already (rule T3)."""

@@ -773,7 +773,7 @@ class NodeLeases:
             await asyncio.sleep(min(wait_us, ASK_AGAIN_US) / 1e6)
             self._check_lock_timeout(txn, since_us)
             await txn.check()
-        txn.free_commit(Timestamp(floor + 1))
+        txn.lift_lease_deadline(Timestamp(floor + 1))
 
     async def _lease_rows(self, view: ReadView) -> list[tuple[NodeId, LeaseRow]]:
         """Return every lease row with its holder."""

@@ -109,7 +109,7 @@ class Node:
         self.introduced: dict[NodeId, None] = {}
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
-        self.questions = member_calls.MemberCalls(self)
+        self.member_calls = member_calls.MemberCalls(self)
         self.placement = Placement(self, self._on_policy)
         self._refused = self.placement.keeper.refused()
         self.retired = asyncio.Event()
@@ -597,7 +597,7 @@ class Node:
             return
         self.live_peers[peer] = None
         self.placement.on_news()
-        self.store.on_back(peer)
+        self.store.on_peer_returned(peer)
         host_clock.on_reached(self)
         self.membership.send_members_to(peer)
         if self._refused:  # after a recovery only this node may know of them
@@ -608,7 +608,7 @@ class Node:
     def on_peer_down(self, peer: NodeId) -> None:
         """A connection broke."""
         self.live_peers.pop(peer, None)
-        self.store.on_away(peer)
+        self.store.on_peer_unreachable(peer)
         self.calls.on_peer_down(peer)
         self.placement.sender.on_peer_down(peer)
 
@@ -643,7 +643,7 @@ class Node:
                 cluster_id=self.cluster_id,
             )
         if method == member_calls.METHOD:
-            return await self.questions.on_call(payload)
+            return await self.member_calls.on_call(payload)
         if method == host_clock.METHOD:
             return host_clock.answer(self, payload)
         if method == claim.METHOD:

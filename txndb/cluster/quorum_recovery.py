@@ -98,7 +98,7 @@ class QuorumRecovery:
                 )
         return found
 
-    def elsewhere(self) -> list[RangeDescriptor]:
+    def ranges_without_state(self) -> list[RangeDescriptor]:
         """Ranges without a quorum that have no state here, as far as this store knows of them."""
         lost = (one for one in self._index() if not self._has_quorum(one.config))
         return [one for one in lost if RangeState.load(self._engine, one.range_id) is None]
@@ -114,7 +114,7 @@ class QuorumRecovery:
             # From left to right: a merge in a log must find its right range as it was frozen.
             for descriptor in sorted(due, key=lambda one: one.start):
                 if (state := RangeState.load(self._engine, descriptor.range_id)) is not None:
-                    self._take_over(state)
+                    self._rewrite_config(state)
                     done.append(descriptor.range_id)
             self._settle()
         return done
@@ -148,7 +148,7 @@ class QuorumRecovery:
         first = min(set(map(node_of, here.config.electorate)) - self._lost, default=self.node)
         return "" if first == self.node else f"node {first} has it too, and only one may recover it"
 
-    def _take_over(self, state: RangeState) -> None:
+    def _rewrite_config(self, state: RangeState) -> None:
         log = self._log.replica(state.range_id, state.replica_id)
         term, _, commit = log.hard_state()
         log.set_hard_state(term + LEAP, 0, commit)
@@ -165,7 +165,9 @@ class QuorumRecovery:
                 taken = decode_counter(stored) if stored else 0
                 mvcc.put(batch, key, state.max_applied_ts, encode_counter(taken + count))
         sequence = alone.next_sequence + SEQUENCES_LEFT_OUT
-        state.redescribe(batch, replace(alone, generation=alone.generation + LEAP, next_sequence=sequence))
+        state.set_descriptor(
+            batch, replace(alone, generation=alone.generation + LEAP, next_sequence=sequence)
+        )
         self._engine.write(batch)
 
     def _settle(self) -> None:

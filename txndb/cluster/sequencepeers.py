@@ -17,7 +17,7 @@ class SequencePeers:
 
     def __init__(self, node: NodeRole, cache: SequenceCache) -> None:
         self._node = node
-        node.questions.answer(SUBJECT, BlockQuestion, cache.answer)
+        node.member_calls.answer(SUBJECT, BlockQuestion, cache.answer)
 
     def members(self) -> list[int]:
         """The ids of all nodes of the cluster."""
@@ -27,4 +27,4 @@ class SequencePeers:
         """Return a node's answer, or None. A node that is not connected is not asked."""
         if node not in self._node.live_peers:
             return None
-        return await self._node.questions.ask(NodeId(node), SUBJECT, question, _ANSWER)
+        return await self._node.member_calls.ask(NodeId(node), SUBJECT, question, _ANSWER)

@@ -67,7 +67,7 @@ def is_plain(kind: str) -> bool:
 
 
 def reader(kind: str) -> Callable[[Any], Any] | None:
-    """What makes a value that is not NULL of what was read for it; None: it is one."""
+    """Return the function that converts a decoded non-NULL field to its value, or None if it needs none."""
     if kind.endswith("[]"):
         return _array_reader(kind.removesuffix("[]"))
     if kind == "decimal":

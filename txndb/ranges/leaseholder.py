@@ -61,8 +61,8 @@ from txndb.ranges.lockitems import (
     SHARED,
     Item,
     are_ascending,
+    group_with_ties,
     items_of_keys,
-    with_their_ties,
 )
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
 from txndb.ranges.meter import Meter
@@ -280,7 +280,7 @@ class Leaseholder:
     def stop(self) -> None:
         """End the term, and answer every waiting request (L4). Proposed commands may still commit."""
         self.serving = False
-        no, unknown = self._not_leading(), self._not_leading(unknown=True)
+        no, unknown = self._redirect(), self._redirect(unknown=True)
         self._answer_all(self._waits.all_handles(), no)
         self._answer_all([waiter.handle[0] for waiter in self.locks.waiters()], no)
         for proposal in self._proposals.values():
@@ -290,7 +290,7 @@ class Leaseholder:
         self._waits.clear()
         self._commit_waits, self._proposals, self._by_attempt = [], {}, {}
 
-    def _not_leading(self, *, unknown: bool = False) -> api.NotLeaseholder:
+    def _redirect(self, *, unknown: bool = False) -> api.NotLeaseholder:
         """Make a redirect. `unknown` means that the request may have been proposed, and may still take effect."""
         return api.NotLeaseholder(self.state.range_id, self._leadership.leader_hint(), unknown)
 
@@ -299,7 +299,7 @@ class Leaseholder:
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         """Answer a request now, or park it and return None. An `SendResponse` output then follows."""
         if self.frozen or self._merging is not None or self.state.freeze is not None:
-            return self._not_leading()
+            return self._redirect()
         if (
             not self.serving or not self._leadership.clock_trusted()
         ):  # too early, or an untrusted clock (L1, T1)
@@ -309,7 +309,7 @@ class Leaseholder:
             response = self._handlers[type(request)](request, handle)
         except UnavailableError:
             # This replica no longer leads, or is transferring (L4). Nothing was proposed, so the sender retries.
-            response = self._not_leading()
+            response = self._redirect()
         except TxndbError as error:
             response = api.Refused(error.code, error.message, error.detail)
         if self.locks.wounded or self.locks.granted:
@@ -434,7 +434,7 @@ class Leaseholder:
             for waiter in overdue:
                 self._answer(waiter.handle[0], self._lock_timeout(waiter))
             # An earlier copy of the request may have been proposed. Only the gateway knows what that means.
-            self._answer_all(late, self._not_leading(unknown=True))
+            self._answer_all(late, self._redirect(unknown=True))
             self._drain_locks()
         self._waits.wake_for_bounds(now_us)
 
@@ -593,7 +593,7 @@ class Leaseholder:
         mode = min(request.mode, EXCLUSIVE)
         free: list[bytes] = []
         skipped: list[bytes] = []
-        for keys in with_their_ties(request.keys):
+        for keys in group_with_ties(request.keys):
             (skipped if self.locks.is_taken(entry, items_of_keys(keys, mode)) else free).extend(keys)
         if free and not self._acquire(entry, [(key, None, mode) for key in free], handle, request):
             return None
@@ -1209,10 +1209,10 @@ class Leaseholder:
         )
         split_id = AttemptId(b"split" + request.right_id.to_bytes(8, "big"))
         self._split = self._propose(command, split_id, None, handle)
-        self._withdraw_right_of(request.key, api.Moved([]))
+        self._withdraw_right_half(request.key, api.Moved([]))
         return None
 
-    def _withdraw_right_of(self, cut: bytes, response: api.Response) -> None:
+    def _withdraw_right_half(self, cut: bytes, response: api.Response) -> None:
         """Answer the requests that wait for locks in the right half (R1)."""
         for waiter in self.locks.waiters():
             if any((end or start + b"\0") > cut for start, end, _ in waiter.items):
@@ -1228,7 +1228,7 @@ class Leaseholder:
 
     def on_split_applied(self, right: RangeDescriptor, first_term: int) -> Handover:
         """Clip the lock table at the split key, and return the handover for this node's right half (R1)."""
-        self._withdraw_right_of(right.start, api.Moved([right]))
+        self._withdraw_right_half(right.start, api.Moved([right]))
         entries = self.locks.split(right.start)
         self._drain_locks()
         for entry in entries:  # an awaited attempt may have left this half: retry its waiters

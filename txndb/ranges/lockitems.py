@@ -36,7 +36,7 @@ def tie_of(key: bytes) -> bytes:
     return key + b"\0"
 
 
-def with_their_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
+def group_with_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
     """Group each key with its tie where that follows it: such a pair is granted together or not at all."""
     groups: list[list[bytes]] = []
     for key in keys:

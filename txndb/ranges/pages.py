@@ -78,7 +78,7 @@ class PageCache:
         page = self._pages.get(start)
         return page if page is not None and page.end <= end and timestamp >= page.newest else None
 
-    def border(self, start: bytes, end: bytes) -> bytes:
+    def boundary(self, start: bytes, end: bytes) -> bytes:
         """Return where a new page from `start` must end: at the next cached page, or at `end`."""
         place = bisect_right(self.starts, start)
         return min(self.starts[place], end) if place < len(self.starts) else end

@@ -103,28 +103,28 @@ class ReplicaReader:
         )
 
     def _reduce(
-        self, digester: mvcc.ScanReducer, start: bytes, end: bytes, at: Timestamp, over_us: int
+        self, reducer: mvcc.ScanReducer, start: bytes, end: bytes, at: Timestamp, over_us: int
     ) -> mvcc.ScanPage:
         """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
         scanned pages are cached if the read is of current data."""
-        state, kept, monotonic_us = self.state, self.state.pages, self.clock.source.monotonic_us
-        take, answer = digester.start()
+        state, cache, monotonic_us = self.state, self.state.pages, self.clock.source.monotonic_us
+        take, answer = reducer.start()
         newest, examined = Timestamp(0), 0
-        quick = digester.rows_max == PAGE_ROWS_MAX
+        quick = reducer.rows_max == PAGE_ROWS_MAX
         while True:
-            page = kept.at(start, end, at) if quick else None
+            page = cache.at(start, end, at) if quick else None
             if page is not None:
                 self._lru.use(page)
                 rows, reached = page.rows, page.end
                 newest = max(newest, page.newest)
             else:
-                found = mvcc.page(state.engine, start, kept.border(start, end), at, digester.rows_max)
+                found = mvcc.page(state.engine, start, cache.boundary(start, end), at, reducer.rows_max)
                 rows, reached = found.rows, found.end
                 newest = max(newest, Timestamp(found.newest))
                 if (
                     quick and reached < end and at >= state.max_applied_ts
                 ):  # short spans would fill the cache with small pages
-                    kept.keep(start, reached, Timestamp(found.newest), rows, self._lru)
+                    cache.keep(start, reached, Timestamp(found.newest), rows, self._lru)
             examined += PAGE_ROWS_MAX
             start = reached
             size = take(rows)

@@ -73,10 +73,10 @@ def brings_data(command: Command) -> bool:
 class NodeResources:
     """The node's resources that its replicas share. The store updates them when it checks the disk (P1)."""
 
-    __slots__ = ("absent", "for_entries", "full_peers", "is_left", "pages")
+    __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pages")
 
     def __init__(self) -> None:
-        self.is_left = True
+        self.for_proposals = True
         """Whether the disk has room for proposals."""
         self.for_entries = True
         """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
@@ -131,9 +131,9 @@ class Replica:
     def propose(self, command: Command) -> int:
         """Append a command to the log and return its index. Raises `NotLeader`, `ProposalDropped` or
         `DiskFullError`."""
-        if (self._peers_are_full() or not self._room.is_left) and brings_data(command):
+        if (self._peers_are_full() or not self._room.for_proposals) and brings_data(command):
             # Commands that end a running transaction must still get through.
-            whose = "the disks of most replicas are" if self._room.is_left else "the node's disk is"
+            whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: no writes are taken until there is room again")
         data, now_us = encode_command(command), self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)

@@ -370,14 +370,14 @@ class RangeState:
     def _put_settings(self, batch: WriteBatch) -> None:
         batch.put(keys.settings_key(self.range_id), _encode(self._settings()))
 
-    def redescribe(self, batch: WriteBatch, descriptor: RangeDescriptor) -> None:
+    def set_descriptor(self, batch: WriteBatch, descriptor: RangeDescriptor) -> None:
         """Replace the descriptor as of this batch (G7)."""
         self.descriptor = descriptor
         self._put_settings(batch)
 
     def _set_config(self, batch: WriteBatch, config: Config) -> None:
         if config != self.descriptor.config:
-            self.redescribe(batch, self.descriptor.with_config(config))
+            self.set_descriptor(batch, self.descriptor.with_config(config))
 
     def _write_versions(self, batch: WriteBatch, writes: Sequence[Write], at: Timestamp) -> None:
         if writes:
@@ -570,7 +570,7 @@ class RangeState:
         )
         self.unmeasured_bytes = max(self.unmeasured_bytes, 0)
         neighbour = left.neighbour and right.range_id
-        self.redescribe(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
+        self.set_descriptor(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
         for attempt, prepared in list(self.prepares.items()):
             self._divide_prepare(batch, AttemptId(attempt), prepared, command)
         for decision in [d for d in self.decisions.values() if d.anchor >= command.cut]:
@@ -619,7 +619,7 @@ class RangeState:
             self._drop_bound(batch, attempt, prepared)
 
     def _on_mergeable(self, batch: WriteBatch, entry: Entry, command: SetMergeableCommand) -> Effect:
-        self.redescribe(
+        self.set_descriptor(
             batch, replace(self.descriptor, mergeable=command.mergeable, generation=command.generation + 1)
         )
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
@@ -628,12 +628,12 @@ class RangeState:
         if self.prepares or self.decisions or not command.left.may_merge(self.descriptor):
             return Effect(entry.index, entry.term, command, Verdict.OTHER_GENERATION)
         self.freeze = command
-        self.redescribe(batch, replace(self.descriptor, generation=command.generation + 1))
+        self.set_descriptor(batch, replace(self.descriptor, generation=command.generation + 1))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_thaw(self, batch: WriteBatch, entry: Entry, command: ThawCommand) -> Effect:
         self.freeze = None
-        self.redescribe(batch, replace(self.descriptor, generation=command.generation + 1))
+        self.set_descriptor(batch, replace(self.descriptor, generation=command.generation + 1))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_merge(self, batch: WriteBatch, entry: Entry, command: MergeCommand) -> Effect:
@@ -654,7 +654,7 @@ class RangeState:
             neighbour=right.neighbour or FIRST_NEIGHBOUR,
             merged_id_max=max(left.merged_id_max, right.merged_id_max, right.range_id),
         )
-        self.redescribe(batch, merged)
+        self.set_descriptor(batch, merged)
         # What was cached for these keys before a split is out of date.
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
@@ -769,21 +769,21 @@ def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
 
 def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
     """Delete whatever the engine holds of a range, including a partial snapshot."""
-    settings, absence = engine.get(keys.settings_key(range_id)), read_marker(engine, range_id)
+    settings, marker = engine.get(keys.settings_key(range_id)), read_marker(engine, range_id)
     if settings is not None:
         delete_records(batch, _decode_settings(settings).descriptor)
-    if absence is not None and absence.partial is not None:
-        delete_records(batch, absence.partial)
-        put_marker(batch, range_id, replace(absence, partial=None))
+    if marker is not None and marker.partial is not None:
+        delete_records(batch, marker.partial)
+        put_marker(batch, range_id, replace(marker, partial=None))
     for key in keys.state_keys(range_id):
         batch.delete(key)
 
 
-def put_marker(batch: WriteBatch, range_id: RangeId, absence: UninitializedMarker) -> None:
+def put_marker(batch: WriteBatch, range_id: RangeId, marker: UninitializedMarker) -> None:
     """Replace a replica's state keys with a marker that says that it is uninitialized."""
     for key in keys.state_keys(range_id):
         batch.delete(key)
-    batch.put(keys.marker_key(range_id), _encode(absence))
+    batch.put(keys.marker_key(range_id), _encode(marker))
 
 
 def read_marker(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:

@@ -256,7 +256,7 @@ COMMANDS: Final = {
     "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),
     "\\z": Command(describe.list_privileges, "[PATTERN]", "the same"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
-    "\\c": Command(_connect, "[DATABASE [USER] | URL]", "connect anew"),
+    "\\c": Command(_connect, "[DATABASE [USER] | URL]", "reconnect"),
     "\\password": Command(_password, "[ROLE]", "change a password"),
     "\\conninfo": Command(_conninfo, "", "where this is connected"),
     "\\encoding": Command(_encoding, "", "the encoding of the shell"),

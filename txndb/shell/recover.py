@@ -112,7 +112,7 @@ def _print_findings(recovery: QuorumRecovery) -> bool:
             )
         if one.left_because:
             click.echo(f"  Not recovered here: {one.left_because}.")
-    for other in recovery.elsewhere():
+    for other in recovery.ranges_without_state():
         click.echo(f"{_describe_range(other)} has no quorum, and no replica here.")
     return any(not one.left_because for one in findings)
 

@@ -160,7 +160,7 @@ def must_be_known(rules: tuple[str, ...]) -> tuple[str, ...]:
     return rules
 
 
-class Finding(msgspec.Struct, frozen=True):
+class CanaryResult(msgspec.Struct, frozen=True):
     """How one canary was caught. `distances`: seeds run until each catch, the catching one included."""
 
     rule: str
@@ -229,7 +229,7 @@ def catcher(request: Request, report: Report) -> str:
     return f"checker of {request.options(report.seed).workload}"
 
 
-def judge(canary: Canary, looks: Iterable[SeedResult]) -> Finding:
+def judge(canary: Canary, looks: Iterable[SeedResult]) -> CanaryResult:
     """Count seeds between catches."""
     caught: Counter[str] = Counter()
     distances = []
@@ -242,7 +242,7 @@ def judge(canary: Canary, looks: Iterable[SeedResult]) -> Finding:
             distances.append(since)
             since = 0
     rule = " with ".join((canary.rule, *canary.besides))
-    return Finding(rule, canary.broken, dict(caught.most_common()), distances, seeds)
+    return CanaryResult(rule, canary.broken, dict(caught.most_common()), distances, seeds)
 
 
 def within(seeds: Iterable[int], wall_s: float) -> Iterator[int]:
@@ -251,7 +251,7 @@ def within(seeds: Iterable[int], wall_s: float) -> Iterator[int]:
     return itertools.takewhile(lambda _: time.monotonic() < end, seeds)
 
 
-def line_of(finding: Finding) -> str:
+def line_of(finding: CanaryResult) -> str:
     """A row of the table that is printed."""
     by = ", ".join(finding.caught_by) or "**not caught**"
     median = f"{finding.median:g}" if finding.median is not None else f"> {finding.seeds}"

@@ -202,7 +202,7 @@ class World:
         if violation:
             violation = f"[{self.phase}, {self.loop.now_us / 1e6:.3f} s] {violation}"
         report = self._report(violation, time.perf_counter() - started)
-        self.loop.bury()
+        self.loop.dispose()
         return report
 
     def _stop_at(self, error: Exception) -> None:

@@ -217,7 +217,7 @@ class SimulatedCluster:
         """Stop all nodes, which breaks any open connections."""
         for host in self._hosts:
             host.kill()
-        self._loop.bury()
+        self._loop.dispose()
 
     def __enter__(self) -> Self:
         return self

@@ -272,7 +272,7 @@ class Commit:
             if isinstance(response, api.Moved):
                 return None
             if not isinstance(response, api.BoundFixed):
-                raise self._unprepared(response)
+                raise self._prepare_error(response)
             bounds.append(response.bound)
             return response.start, response.end
 
@@ -339,9 +339,9 @@ class Commit:
             return response.bound
         if isinstance(response, api.Moved):
             return None
-        raise self._unprepared(response)
+        raise self._prepare_error(response)
 
-    def _unprepared(self, response: api.Response) -> Exception:
+    def _prepare_error(self, response: api.Response) -> Exception:
         """Return the error for a response that carries no bound."""
         if isinstance(response, api.Outcome):
             if response.status == api.COMMITTED:

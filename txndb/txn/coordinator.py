@@ -37,7 +37,7 @@ from txndb.ids import Timestamp, Token, make_attempt_id
 from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, tie_of, with_their_ties
+from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, group_with_ties, tie_of
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn import optimistic_scan
@@ -423,7 +423,7 @@ class Transaction(Reads):
         """The highest timestamp it may commit at."""
         return FOREVER if self._validity is None else self._validity.not_after
 
-    def free_commit(self, not_before: Timestamp) -> None:
+    def lift_lease_deadline(self, not_before: Timestamp) -> None:
         """Let a DDL, which holds the catalog exclusively, commit beyond its own lease (D2). Only `not_before`
         applies."""
         self.not_before = not_before
@@ -519,7 +519,7 @@ class Transaction(Reads):
                 await self._claim(list(part), mode, since, claims)
                 continue
             claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
-            held = with_their_ties(key for key in part if key not in claims)
+            held = group_with_ties(key for key in part if key not in claims)
             for group in held:
                 if response.newest > since and len(held) > 1:  # which of them has changed?
                     await self._claim(group, mode, since, claims)
@@ -545,7 +545,7 @@ class Transaction(Reads):
             self.meta, self.token_for(descriptor), keys, asked, True, wait_us, self.no_wound, policy
         )
         try:
-            response = await self._ask_for_locks(keys[0], request, self._sender.deadline_us())
+            response = await self._request_locks(keys[0], request, self._sender.deadline_us())
         except LockTimeoutError:
             return api.Values(b"", [], Timestamp(0), tuple(keys))
         if isinstance(response, api.Moved):
@@ -556,7 +556,7 @@ class Transaction(Reads):
         if policy == api.BLOCK:
             skipped = tuple(key for key, value in zip(keys, response.values, strict=True) if value is None)
         held = [key for key in keys if key not in skipped]
-        self._remember(descriptor, response.token, [(key, None) for key, *_ in with_their_ties(held)])
+        self._remember(descriptor, response.token, [(key, None) for key, *_ in group_with_ties(held)])
         if not held:  # the leaseholder has opened an entry for it all the same
             self._unanswered[keys[0]] = None
         self._note(held, mode)
@@ -584,14 +584,14 @@ class Transaction(Reads):
             groups = [(d, list(keys)) for d, keys in await self.by_range(todo, deadline_us)]
             todo = []
             for descriptor, part in groups:
-                rows = [key for key, *_ in with_their_ties(part)] if lock is Lock.UPDATE else part
+                rows = [key for key, *_ in group_with_ties(part)] if lock is Lock.UPDATE else part
                 briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.BLOCK
                 waits = BATCH_WAIT_US if briefly else self.lock_wait_us, self.no_wound, self._wait_policy
                 request = api.Get(
                     self.meta, self.token_for(descriptor), part, mode, values is not None, *waits
                 )
                 try:
-                    response = await self._ask_for_locks(part[0], request, deadline_us)
+                    response = await self._request_locks(part[0], request, deadline_us)
                 except (AnswerTooLargeError, LockTimeoutError) as error:
                     if len(rows) == 1 or not (briefly or isinstance(error, AnswerTooLargeError)):
                         raise
@@ -640,7 +640,7 @@ class Transaction(Reads):
             high = min(end, descriptor.end)
             token = self.token_for(descriptor)
             request = api.LockSpan(self.meta, token, start, high, self.lock_wait_us, self._wait_policy)
-            response = await self._ask_for_locks(start, request, deadline_us)
+            response = await self._request_locks(start, request, deadline_us)
             if isinstance(response, api.Moved):
                 continue
             if not isinstance(response, api.Values):
@@ -678,7 +678,7 @@ class Transaction(Reads):
                 else:
                     raise self.lost(response)
 
-    async def _ask_for_locks(
+    async def _request_locks(
         self, key: bytes, request: api.Get | api.Scan | api.LockSpan, deadline_us: int
     ) -> api.Response:
         """Send a lock request. If it is abandoned, it may stay in the leaseholder's queue or be granted."""
@@ -718,7 +718,7 @@ class Transaction(Reads):
                 self.meta, token, low, high, mode, page_limit, reverse, program, *waits, self._wait_policy
             )
             try:
-                response = await self._ask_for_locks(low, request, deadline_us)
+                response = await self._request_locks(low, request, deadline_us)
             except TxndbError as error:
                 async for rows in self._refiltered(
                     error, self.scan(start, end, reverse=reverse), program, left

@@ -37,12 +37,12 @@ async def is_unchanged(sender: Sender, attempt: bytes, page: OptimisticPage, at:
     """Whether the filter certainly matches no other row at this timestamp."""
     try:
         async with asyncio.timeout(LOOK_S):
-            return await _finds_no_other(sender, attempt, page, at)
+            return await _has_no_new_match(sender, attempt, page, at)
     except (TimeoutError, SqlError):  # the filter may fail for a new row
         return False
 
 
-async def _finds_no_other(sender: Sender, attempt: bytes, page: OptimisticPage, at: Timestamp) -> bool:
+async def _has_no_new_match(sender: Sender, attempt: bytes, page: OptimisticPage, at: Timestamp) -> bool:
     start, deadline_us = page.start, sender.deadline_us()
     while start < page.end:
         end = min(page.end, (await sender.route(start, deadline_us)).end)

@@ -20,7 +20,7 @@ from txndb.checkers.history import History, Op
 from txndb.checkers.verdict import Verdict
 from txndb.workloads.api import SqlClient, meet, wander
 from txndb.workloads.cells import LISTS, make, split_somewhere
-from txndb.workloads.micro import PAST, Keys, Micro, Performer, present, timeless
+from txndb.workloads.micro import PAST, ActiveKeys, Micro, MicroOpRunner, present, timeless
 from txndb.workloads.verdicts import findings
 
 _TABLES = 3
@@ -37,10 +37,10 @@ class Append:
 
     def __init__(self, rng: Random) -> None:
         self.splits = rng.randrange(4)
-        self.keys = Keys(rng.choice((2, 5, 8)), rng.choice((6, 20, 60)))
+        self.keys = ActiveKeys(rng.choice((2, 5, 8)), rng.choice((6, 20, 60)))
         self.length_max = rng.choice((2, 4, 6))
         self.past = rng.choice((0.0, 0.1))
-        self.performer = Performer([rng.choice(self.kinds)(f"cells{i}") for i in range(_TABLES)])
+        self.performer = MicroOpRunner([rng.choice(self.kinds)(f"cells{i}") for i in range(_TABLES)])
         self._values = 0
 
     async def set_up(self, client: SqlClient) -> None:

@@ -72,13 +72,13 @@ class ForeignKeyTables:
     async def _recreate(self, client: SqlClient) -> None:
         action = self.rng.choice(_ACTIONS)
 
-        async def anew() -> None:
+        async def replace_constraint() -> None:
             await client.statement("ALTER TABLE children DROP CONSTRAINT kin")
             await client.statement(
                 f"ALTER TABLE children ADD CONSTRAINT kin FOREIGN KEY (p) REFERENCES parents {action}"
             )
 
-        await client.operation("kin rule", None, action, lambda: client.transaction(anew))
+        await client.operation("kin rule", None, action, lambda: client.transaction(replace_constraint))
 
     async def compare(self, client: SqlClient) -> None:
         """Look for orphans, at one moment."""

@@ -14,7 +14,7 @@ from txndb.checkers import longfork
 from txndb.checkers.history import History
 from txndb.workloads.api import SqlClient, meet, wander
 from txndb.workloads.cells import REGISTERS, make, split_somewhere
-from txndb.workloads.micro import PAST, Micro, Performer
+from txndb.workloads.micro import PAST, Micro, MicroOpRunner
 from txndb.workloads.verdicts import findings
 
 _FINAL_GROUPS_MAX: Final = 150
@@ -34,7 +34,7 @@ class LongFork:
         self.size = rng.choice((3, 6, 12))
         self.splits = rng.randrange(4)
         self.past = rng.choice((0.0, 0.1))
-        self.performer = Performer([rng.choice(REGISTERS)(f"fork{i}") for i in range(_TABLES)])
+        self.performer = MicroOpRunner([rng.choice(REGISTERS)(f"fork{i}") for i in range(_TABLES)])
         self._unwritten: list[int] = []
         self._groups = 0
 

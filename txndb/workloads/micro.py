@@ -26,7 +26,7 @@ _BEFORE_THE_DATABASE: Final = "22023"
 PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"
 
 
-class Keys:
+class ActiveKeys:
     """Keys in use: a few at a time, each retired after a number of writes."""
 
     def __init__(self, live: int, writes_max: int) -> None:
@@ -51,7 +51,7 @@ class Keys:
             self.used += 1
 
 
-class Performer:
+class MicroOpRunner:
     """Runs micro-operations over tables; key k is row k // n of table k % n."""
 
     def __init__(self, tables: list[Cells]) -> None:

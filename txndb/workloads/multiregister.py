@@ -18,7 +18,7 @@ from txndb.checkers.elle.judge import check_rw
 from txndb.checkers.history import History
 from txndb.workloads.api import SqlClient, meet, wander
 from txndb.workloads.cells import REGISTERS, make, split_somewhere
-from txndb.workloads.micro import Micro, Performer
+from txndb.workloads.micro import Micro, MicroOpRunner
 from txndb.workloads.verdicts import findings
 
 _REGISTERS: Final = 3
@@ -35,7 +35,7 @@ class MultiRegister:
     def __init__(self, rng: Random) -> None:
         self.splits = rng.randrange(3)
         kinds = [rng.choice(REGISTERS) for _ in range(_REGISTERS)]
-        self.performer = Performer([kind(f"multi{i}") for i, kind in enumerate(kinds)])
+        self.performer = MicroOpRunner([kind(f"multi{i}") for i, kind in enumerate(kinds)])
         self.reads = rng.choice((0.3, 0.5))
         self._invoked = 0
         self._values = 0

@@ -119,7 +119,7 @@ def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
     world.hosts[2].start()
     world._until(lambda: sender.sent_bytes > 8_000)
     world.hosts[2].kill()
-    world._until(lambda: sender.under_way is None)
+    world._until(lambda: sender.in_progress is None)
     assert not asked
 
 

@@ -86,10 +86,10 @@ def test_a_peer_whose_snapshot_or_its_answer_is_lost_is_served_again_at_once(
     world.rejoin(away)
     sender = world.node(leader).placement.sender
     for _ in range(50_000):
-        if sender.under_way:
+        if sender.in_progress:
             break
         world.loop.run_until_us(world.loop.now_us + 100)
-    assert sender.under_way
+    assert sender.in_progress
     if answer_only:
         world.network.block([(away, leader)])
     else:

@@ -27,17 +27,17 @@ class Wire:
 
     def __init__(self) -> None:
         self.taken: list[NodeId] = []
-        self.under_way = 0
+        self.in_progress = 0
         self.clear = asyncio.Event()
         """Until it is set, nothing arrives."""
         self.clear.set()
 
     async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
-        self.under_way += 1
+        self.in_progress += 1
         try:
             await self.clear.wait()
         finally:
-            self.under_way -= 1
+            self.in_progress -= 1
         self.taken.append(to)
         return b"ok"
 
@@ -66,12 +66,12 @@ def test_a_snapshot_whose_peer_goes_before_its_first_step_is_sent_again() -> Non
     world.snapshot_wanted = start_and_lose_the_peer
     show_an_empty_log(world)
     world.settle()
-    assert not wire.taken and not node.placement.sender.under_way
+    assert not wire.taken and not node.placement.sender.in_progress
 
     world.snapshot_wanted = node.start_snapshot
     world.step(1, HeartbeatResponse(ME, THIRD, TERM, world.loop.now_us, 0))
     world.settle()
-    assert wire.taken == [3] and not node.placement.sender.under_way
+    assert wire.taken == [3] and not node.placement.sender.in_progress
     assert [peer.state for peer in replica.raft.status().peers if peer.replica == THIRD] == ["probe"]
 
 
@@ -94,17 +94,17 @@ def lead_four_to_an_empty_node() -> tuple[StoreWorld, Node, Wire]:
 def test_a_node_that_lacks_all_is_not_sent_all_at_once() -> None:
     """One at a time, so that commits go on (G8)."""
     world, node, wire = lead_four_to_an_empty_node()
-    assert wire.under_way == 1
+    assert wire.in_progress == 1
     wire.clear.set()
     world.settle()
-    assert wire.taken == [3] * 4 and not node.placement.sender.under_way
+    assert wire.taken == [3] * 4 and not node.placement.sender.in_progress
 
 
 def test_snapshots_that_wait_for_their_turn_are_asked_for_again_when_their_peer_was_gone() -> None:
     world, node, wire = lead_four_to_an_empty_node()
     world.loop.call_soon(node.on_peer_down, NodeId(3))
     world.settle()
-    assert not wire.under_way and not node.placement.sender.under_way
+    assert not wire.in_progress and not node.placement.sender.in_progress
     wire.clear.set()
     for range_id in range(1, 5):
         world.step(range_id, HeartbeatResponse(ME, THIRD, TERM, world.loop.now_us, 0))

@@ -357,7 +357,7 @@ def test_a_replica_has_one_timer_the_earliest_that_was_asked_for(monkeypatch: py
 
     monkeypatch.setattr(replica, "on_time", on_time)
     replica.out.append(WakeIn(1_000))
-    world.store.carry_out(replica)
+    world.store.process_outputs(replica)
     world.wait_us(100_000)
     assert woken == [1_000 * i for i in range(1, 11)]
 
@@ -380,7 +380,7 @@ def test_a_timer_that_is_due_at_once_need_not_be_one(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(replica, "on_time", lambda: woken.append(world.loop.now_us))
     for delay_us in (400, 300, 5_000):
         replica.out.append(WakeIn(delay_us))
-    world.store.carry_out(replica)
+    world.store.process_outputs(replica)
     world.wait_us(10_000)
     assert len(woken) == 1
 

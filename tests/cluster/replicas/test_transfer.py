@@ -19,7 +19,7 @@ def world() -> Iterator[LeaseWorld]:
     made.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 10), (2, 20)")
     made.wait(1.0)
     yield made
-    made.loop.bury()
+    made.loop.dispose()
     made.loop.close()
 
 

@@ -116,7 +116,7 @@ class Sent:
             return [outgoing.header, *[chunk async for chunk in outgoing.chunks()]]
 
         self.messages = asyncio.run(collect())
-        world.loop.bury()
+        world.loop.dispose()
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld, bury_worlds
+from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
 from tests.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.executor.table import TableCodec
@@ -33,7 +33,7 @@ def test_wide_rows_are_written_by_several_transactions(statement: str) -> None:
         assert world.execute(session, "SELECT count(*), min(id), max(id) FROM t") == [(300, 1, 300)]
         assert world.execute(session, "SELECT length(v) FROM t WHERE id = 77") == [(5000,)]
     finally:
-        bury_worlds()
+        dispose_worlds()
 
 
 @pytest.mark.parametrize(

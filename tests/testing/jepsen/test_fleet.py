@@ -15,7 +15,7 @@ import pytest
 from txndb.checkers.history import History
 from txndb.client import Error
 from txndb.testing.jepsen.client import StatementResult, WireClient, WireConnection
-from txndb.testing.jepsen.fleet import Fleet, Setup, State
+from txndb.testing.jepsen.fleet import Fleet, NodeState, Setup
 from txndb.testing.jepsen.links import ProxyLinks
 
 
@@ -32,7 +32,7 @@ def test_a_paused_gateway_is_disturbed_until_it_goes_on(fleet: Fleet) -> None:
     before_s = time.monotonic()
     fleet.pause(1)
     paused_s = time.monotonic()
-    assert not fleet.undisturbed(1, paused_s, paused_s) and fleet.numbers(State.UP) == []
+    assert not fleet.undisturbed(1, paused_s, paused_s) and fleet.numbers(NodeState.UP) == []
     fleet.resume(1)
     after_s = time.monotonic()
     assert fleet.undisturbed(1, before_s, before_s) and fleet.undisturbed(1, after_s, after_s + 1)
@@ -43,7 +43,7 @@ def test_a_paused_gateway_is_disturbed_until_it_goes_on(fleet: Fleet) -> None:
 def test_a_killed_node_comes_back_where_it_was(fleet: Fleet) -> None:
     (gateway,) = fleet.gateways()
     fleet.kill(1)
-    assert fleet.state(1) is State.DOWN and fleet.gateways() == [gateway], "clients may go on trying"
+    assert fleet.state(1) is NodeState.DOWN and fleet.gateways() == [gateway], "clients may go on trying"
     assert fleet.restart_down_nodes() and fleet.gateways() == [gateway] and fleet.problems == []
     assert fleet.leaders() in ([1], []) and len(fleet.running()) == 1
 
@@ -58,7 +58,7 @@ def test_a_node_that_ends_itself_is_a_finding_unless_it_may(fleet: Fleet) -> Non
         os.kill(process.pid, signal.SIGKILL)  # as if by itself: the fleet did not do it
         process.wait()
         fleet.detect_exits()
-        assert fleet.state(1) is State.DOWN
+        assert fleet.state(1) is NodeState.DOWN
         assert not fleet.undisturbed(1, came_up_s, came_up_s), "a client sees the end before it is noticed"
         if excuse:
             assert fleet.restart_down_nodes()
@@ -69,7 +69,7 @@ def test_a_node_that_ends_itself_is_a_finding_unless_it_may(fleet: Fleet) -> Non
 
 @pytest.mark.process
 def test_a_graceful_stop_ends_with_status_0(fleet: Fleet) -> None:
-    assert fleet.stop(1) == 0 and fleet.state(1) is State.DOWN
+    assert fleet.stop(1) == 0 and fleet.state(1) is NodeState.DOWN
     assert fleet.restart_down_nodes()
 
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from txndb.shell.cli import main
 from txndb.testing.jepsen.links import NETNS, PROXY
 from txndb.testing.jepsen.nemesis import NEMESES, draw_partition
-from txndb.testing.jepsen.plan import Kind, kinds_of, plan_rounds
+from txndb.testing.jepsen.plan import RoundKind, kinds_of, plan_rounds
 
 WITHOUT_DELAY = tuple(n for n in NEMESES if n not in ("delay", "clock-beyond"))
 
@@ -21,28 +21,33 @@ WITHOUT_LOSS = tuple(n for n in NEMESES if n not in ("loss", "clock-beyond"))
 def test_all_nemeses_take_three_kinds_of_rounds() -> None:
     beyond = tuple(n for n in NEMESES if n not in ("delay", "clock"))
     assert kinds_of(NEMESES, True, False) == [
-        Kind(NETNS, WITHOUT_DELAY),
-        Kind(PROXY, WITHOUT_LOSS),
-        Kind(NETNS, beyond),
+        RoundKind(NETNS, WITHOUT_DELAY),
+        RoundKind(PROXY, WITHOUT_LOSS),
+        RoundKind(NETNS, beyond),
     ]
 
 
 @pytest.mark.parametrize(
     "nemeses, has_namespaces, has_netem, kinds",
     [
-        (("kill",), True, False, [Kind(NETNS, ("kill",))]),
-        (("kill",), False, False, [Kind(PROXY, ("kill",))]),
-        (("delay",), True, False, [Kind(PROXY, ("delay",))]),
-        (("delay",), True, True, [Kind(NETNS, ("delay",))]),
-        (("delay", "loss"), True, True, [Kind(NETNS, ("delay", "loss"))]),
-        (("delay", "loss"), True, False, [Kind(NETNS, ("loss",)), Kind(PROXY, ("delay",))]),
-        (("clock-beyond",), True, False, [Kind(NETNS, ("clock-beyond",))]),
-        (("clock", "clock-beyond"), False, False, [Kind(PROXY, ("clock",)), Kind(PROXY, ("clock-beyond",))]),
-        ((), False, False, [Kind(PROXY, ())]),
+        (("kill",), True, False, [RoundKind(NETNS, ("kill",))]),
+        (("kill",), False, False, [RoundKind(PROXY, ("kill",))]),
+        (("delay",), True, False, [RoundKind(PROXY, ("delay",))]),
+        (("delay",), True, True, [RoundKind(NETNS, ("delay",))]),
+        (("delay", "loss"), True, True, [RoundKind(NETNS, ("delay", "loss"))]),
+        (("delay", "loss"), True, False, [RoundKind(NETNS, ("loss",)), RoundKind(PROXY, ("delay",))]),
+        (("clock-beyond",), True, False, [RoundKind(NETNS, ("clock-beyond",))]),
+        (
+            ("clock", "clock-beyond"),
+            False,
+            False,
+            [RoundKind(PROXY, ("clock",)), RoundKind(PROXY, ("clock-beyond",))],
+        ),
+        ((), False, False, [RoundKind(PROXY, ())]),
     ],
 )
 def test_what_goes_together(
-    nemeses: tuple[str, ...], has_namespaces: bool, has_netem: bool, kinds: list[Kind]
+    nemeses: tuple[str, ...], has_namespaces: bool, has_netem: bool, kinds: list[RoundKind]
 ) -> None:
     assert kinds_of(nemeses, has_namespaces, has_netem) == kinds
 

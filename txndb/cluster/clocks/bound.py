@@ -116,11 +116,13 @@ class ClockBound:
         idle = self._node.clock.placed and not self._raising
         return idle and known.left_host and known.latest_bound_us < soon_us <= OUTGROWN_MAX_US
 
-    async def keep_up(self) -> None:
+    async def raise_if_due(self) -> None:
         """Raise E before this member would have to stop serving."""
         self._raising = True
         try:
-            await self._make_room(self._node.env.time.error_us() + GROWTH_US, True, self._reached(None))
+            await self._raise_above_errors(
+                self._node.env.time.error_us() + GROWTH_US, True, self._reached(None)
+            )
             self._problem = ""
         except (UnavailableError, StoreError) as error:  # retried while it is needed
             if self._problem != error.message:
@@ -147,7 +149,7 @@ class ClockBound:
             return
         if not off_host and error_us <= known.latest_bound_us:
             return  # it reads this member's clock
-        await self._make_room(error_us, off_host, self._reached(newcomer))
+        await self._raise_above_errors(error_us, off_host, self._reached(newcomer))
 
     async def _has_another_clock(self, newcomer: JoinRequest) -> bool:
         """Return whether a joining node only appears to be on this host, as a clone of this machine does: neither E nor
@@ -163,9 +165,9 @@ class ClockBound:
         if 0 < settled_us >= error_us:
             await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
             return
-        await self._make_room(error_us, True, self._reached(None))
+        await self._raise_above_errors(error_us, True, self._reached(None))
 
-    async def _make_room(self, error_us: int, off_host: bool, members: list[Member]) -> None:
+    async def _raise_above_errors(self, error_us: int, off_host: bool, members: list[Member]) -> None:
         """Raise E above the errors of these members and of this one."""
         _must_be_bounded(error_us)
         for member in members:

@@ -118,8 +118,8 @@ class ClockWatch:
         agree = 1 + sum(votes.values())
         disagree = 1 + len(votes) - agree
         outvoted = disagree > agree or (host_id is not None and disagree == agree)
-        if outvoted != self._clock.outvoted:
-            self._clock.outvoted = outvoted
+        if outvoted != self._clock.contradicted:
+            self._clock.contradicted = outvoted
             verdict = "stops serving" if outvoted else "serves again"
             self._env.event(f"clock: {disagree} members disagree, {agree - 1} agree: this node {verdict}")
             if outvoted and host_id is not None:

@@ -17,7 +17,7 @@ from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
-from txndb.cluster.replicas.consistency import summing
+from txndb.cluster.replicas.consistency import running_checksums
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
 from txndb.errors import TxndbError, UnavailableError
@@ -134,15 +134,15 @@ class BackgroundTasks:
         ):
             with suppress(UnavailableError):
                 leaseholder.close_timestamp()
-            self._node.store.carry_out(replica)
+            self._node.store.process_outputs(replica)
 
     def _check_version(self, leads: Iterable[Replica]) -> None:
         if self._node.version.is_due() and any(replica.range_id == 1 for replica in leads):
-            self._node.spawn(self._node.version.keep_up(), "cluster version")
+            self._node.spawn(self._node.version.raise_if_due(), "cluster version")
 
     def _check_clock_bound(self) -> None:
         if self._node.clock_bound.is_outgrown():
-            self._node.spawn(self._node.clock_bound.keep_up(), "clock bound")
+            self._node.spawn(self._node.clock_bound.raise_if_due(), "clock bound")
         if not self._comparing:
             self._node.spawn(self.compare_clocks(), "clock watch")
 
@@ -263,13 +263,16 @@ class BackgroundTasks:
         deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
         while node.env.time.monotonic_us() < deadline_us:
             # Nodes that stop together would pass their leases to and fro.
-            unable = {one for one, report in self._placement.store_pool.reports.items() if not report.able}
+            unable = {
+                one for one, report in self._placement.store_pool.reports.items() if not report.available
+            }
             if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unable):
                 return
             await asyncio.sleep(TICK_S)
 
-    def _transfer_all(self, able: Collection[NodeId]) -> int:
-        """Start a transfer of each lease to a live replica on one of the `able` nodes. Returns how many started."""
+    def _transfer_all(self, available: Collection[NodeId]) -> int:
+        """Start a transfer of each lease to a live replica on one of the `available` nodes. Returns how many
+        started."""
         waiting = 0
         for slot in list(self._node.store.slots.values()):
             replica, state = slot.replica, slot.replica.state
@@ -277,7 +280,7 @@ class BackgroundTasks:
                 continue
             live = self._node.live_peers
             nodes = state.descriptor.nodes() if state is not None else ()
-            targets = [node for node in nodes if node in live and node in able]
+            targets = [node for node in nodes if node in live and node in available]
             if targets:
                 waiting += 1
                 self._transfer(replica, targets)
@@ -301,7 +304,7 @@ class BackgroundTasks:
         """Return (applied index, SHA-256 of the whole replicated state) for each range on this node."""
         states = [slot.replica.state for _, slot in sorted(self._node.store.slots.items())]
         return {
-            one.range_id: (one.applied_index, [*summing(one.pairs())][-1])
+            one.range_id: (one.applied_index, [*running_checksums(one.pairs())][-1])
             for one in states
             if one is not None
         }

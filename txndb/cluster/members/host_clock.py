@@ -117,7 +117,7 @@ async def check_host(host: HostClockNode, join: list[str]) -> None:
                     env.event(f"this node is on another host than others: {error.message}")
                 problem = error
                 reached = _serving(answers) | _silent(host, answers)
-                if host.identity.host_id == here and not _moved_apart(host, reached):
+                if host.identity.host_id == here and not _is_host_split(host, reached):
                     break  # otherwise a member that moved and cannot serve would block the others' start
         elif not moved or not silent or ((answers or _holds_all(host)) and waited_us > SILENCE_US):
             break
@@ -131,7 +131,7 @@ async def check_host(host: HostClockNode, join: list[str]) -> None:
 
 def on_reached(host: HostClockNode) -> None:
     """Check whether a member trusts another clock. Called when one connects or sends the member list."""
-    if host.clock.placed and _moved_apart(host, _known_hosts(host)):
+    if host.clock.placed and _is_host_split(host, _known_hosts(host)):
         host.clock.placed = False  # set before any message of that member is answered
         host.spawn(_regain_trust(host), "whereabouts")
 
@@ -151,7 +151,7 @@ def _silent(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) -> dict[
     return {node: where for node, where in _known_hosts(host).items() if node not in answers}
 
 
-def _moved_apart(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
+def _is_host_split(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
     """Return whether E assumes one clock, some members use another, and no majority is known to be on this host."""
     away = sum(host_id != host.options.host_id for host_id in reached.values())
     here = 1 + len(reached) - away
@@ -166,7 +166,7 @@ async def _regain_trust(host: HostClockNode) -> None:
         members = [member for member in host.membership.snapshot() if member.node in host.live_peers]
         answers = await _ask(host, members, [])
         serving = _serving(answers)
-        if _moved_apart(host, serving):
+        if _is_host_split(host, serving):
             try:
                 await host.clock_bound.spread(max(told.settled_us for told in answers.values()))
                 break
@@ -174,7 +174,7 @@ async def _regain_trust(host: HostClockNode) -> None:
                 if problem != error.message:
                     problem = error.message
                     host.env.event(f"this node stops serving, others are on another host: {problem}")
-        elif not _moved_apart(host, serving | _silent(host, answers)):
+        elif not _is_host_split(host, serving | _silent(host, answers)):
             break
         await asyncio.sleep(PAUSE_S)
     host.clock.placed = True

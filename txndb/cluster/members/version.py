@@ -96,7 +96,7 @@ class ClusterVersion:
     def _common(self) -> int:
         return min((member.binary_version for member in self._node.all_members()), default=0)
 
-    async def keep_up(self) -> None:
+    async def raise_if_due(self) -> None:
         """Raise the version to the newest that all members support. It is retried while `is_due`."""
         self._raising = True
         version = self._common()

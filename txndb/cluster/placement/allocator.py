@@ -59,7 +59,7 @@ class ReplicaChange(NamedTuple):
     remove: NodeId
 
 
-def faults(voters: Sequence[NodeView], zone: Zone) -> tuple[int, ...]:
+def penalty(voters: Sequence[NodeView], zone: Zone) -> tuple[int, ...]:
     """Score a set of voters. Lower is better."""
     unmet = sum(
         max(0, (count or len(voters)) - sum(meets(one.locality, demands) for one in voters))
@@ -88,12 +88,14 @@ def choose_change(
         return None
     able = [one for one in others if one.takes and zone.admits(one.locality)]
     if len(voters) > zone.num_replicas:
-        out = min(voters, key=lambda one: (one.live, faults(_other_voters(voters, one), zone), -one.replicas))
+        out = min(
+            voters, key=lambda one: (one.live, penalty(_other_voters(voters, one), zone), -one.replicas)
+        )
         return ReplicaChange(Reason.ZONE, NO_NODE, out.node)
     if not able:
         return None
     if len(voters) < zone.num_replicas and not any(one.dead for one in voters):
-        best = min(able, key=lambda one: (faults([*voters, one], zone), one.replicas))
+        best = min(able, key=lambda one: (penalty([*voters, one], zone), one.replicas))
         return ReplicaChange(Reason.REPAIR, best.node, NO_NODE)
     return _choose_swap(voters, able, zone, balance)
 
@@ -102,14 +104,14 @@ def _choose_swap(
     voters: Sequence[NodeView], able: Sequence[NodeView], zone: Zone, balance: bool
 ) -> ReplicaChange | None:
     def after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], int]:
-        return faults([*_other_voters(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
+        return penalty([*_other_voters(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
 
     out, new = min(((out, new) for out in voters for new in able), key=after)
     if out.dead or out.leaving:
         return ReplicaChange(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
     if not all(one.live for one in voters):
         return None  # a silent node may be back in a moment (G10)
-    before, then = faults(voters, zone), after((out, new))[0]
+    before, then = penalty(voters, zone), after((out, new))[0]
     if then < before:
         return ReplicaChange(Reason.ZONE, new.node, out.node)
     if balance and then == before and is_uneven(out.replicas, new.replicas):

@@ -23,7 +23,7 @@ class ReplicaReport(msgspec.Struct, array_like=True):
     range_id: RangeId
     replica: ReplicaId
     term: int
-    asleep: bool
+    quiesced: bool
     descriptor: RangeDescriptor | None = None
     applied: int = 0
     closed_ts: Timestamp = Timestamp(0)
@@ -63,7 +63,7 @@ def held_of(replica: Replica) -> ReplicaReport:
 async def collect_inventories(node: NodeRole) -> list[Inventory]:
     """Return the inventories of the members that answer."""
     asked = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
-    answers = await gather([node.questions.ask(one, SUBJECT, True, Inventory) for one in sorted(asked)])
+    answers = await gather([node.member_calls.ask(one, SUBJECT, True, Inventory) for one in sorted(asked)])
     return [answer for answer in answers if answer is not None]
 
 

@@ -45,16 +45,16 @@ class LoadSplitter:
             if load and not is_cold(node, load):
                 holder.meter.warm_us = now_us
             after = bisect_right(boundaries, here.start)
-            border = boundaries[after] if after < len(boundaries) and boundaries[after] < here.end else None
+            boundary = boundaries[after] if after < len(boundaries) and boundaries[after] < here.end else None
             busy = 0 < load_max < load and bool(node.live_peers)  # a single node has no peer to take a half
-            if (border or busy) and here.range_id not in self.cutting:
-                self.cutting[here.range_id] = "zone" if border else "load"
-                node.spawn(self._cut(holder, border), f"split r{here.range_id}")
+            if (boundary or busy) and here.range_id not in self.cutting:
+                self.cutting[here.range_id] = "zone" if boundary else "load"
+                node.spawn(self._cut(holder, boundary), f"split r{here.range_id}")
 
-    async def _cut(self, holder: Leaseholder, border: bytes | None) -> None:
+    async def _cut(self, holder: Leaseholder, boundary: bytes | None) -> None:
         range_id = holder.state.range_id
         try:
-            cut = border or await self._halving(holder)
+            cut = boundary or await self._find_split_key(holder)
             if cut is not None and holder.serving and not holder.has_long_transaction():
                 await self._node.split_queue.split(cut, mergeable=True)
                 holder.meter.load //= 2
@@ -62,7 +62,7 @@ class LoadSplitter:
         finally:
             del self.cutting[range_id]
 
-    async def _halving(self, holder: Leaseholder) -> bytes | None:
+    async def _find_split_key(self, holder: Leaseholder) -> bytes | None:
         holder.meter.begin_sampling()
         await asyncio.sleep(SAMPLING_S)
         cut = holder.meter.cut()

@@ -65,7 +65,7 @@ class MergeQueue:
         self._tries: dict[RangeId, tuple[int, int]] = {}
         """For each range: the number of merge attempts, and the time of the last."""
         self.merged_count = 0
-        node.questions.answer(SUBJECT, HoldsRangesQuery, self._holds)
+        node.member_calls.answer(SUBJECT, HoldsRangesQuery, self._holds)
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
@@ -122,12 +122,12 @@ class MergeQueue:
             found, await sender.describe(state.descriptor.start, sender.deadline_us(ASK_US))
         ):
             return False
-        if not await self._align(holder, left) or not await self._all_hold(left, state.descriptor):
+        if not await self._align(holder, left) or not await self._all_hold_both(left, state.descriptor):
             return False
         if not await self._repeat_until_idle(state.descriptor.start, api.Freeze(left)):
             return False
         right = state.descriptor
-        if state.freeze is None or state.freeze.left != left or not await self._all_hold(left, right):
+        if state.freeze is None or state.freeze.left != left or not await self._all_hold_both(left, right):
             return False
         return await self._repeat_until_idle(left.start, api.Merge(left, right))
 
@@ -165,8 +165,8 @@ class MergeQueue:
             await asyncio.sleep(HAND_OVER_S)
         return holder.serving and left.may_merge(holder.state.descriptor)
 
-    async def _all_hold(self, left: RangeDescriptor, right: RangeDescriptor) -> bool:
-        ask = self._node.questions.ask
+    async def _all_hold_both(self, left: RangeDescriptor, right: RangeDescriptor) -> bool:
+        ask = self._node.member_calls.ask
         return all(
             await gather([ask(one, SUBJECT, HoldsRangesQuery(left, right), bool) for one in right.nodes()])
         )

@@ -12,7 +12,7 @@ from txndb.cluster.placement.load_splits import LoadSplitter
 from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.cluster.placement.replicate_queue import ReplicateQueue, describe
 from txndb.cluster.placement.store_pool import StorePool
-from txndb.cluster.replicas.consistency import Consistency
+from txndb.cluster.replicas.consistency import ConsistencyChecker
 from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.replicas.receiving import SnapshotReceiver
 from txndb.cluster.replicas.replica_gc import ReplicaGC
@@ -40,11 +40,11 @@ class Placement:
         self.replica_gc = ReplicaGC(node)
         self.sender = SnapshotSender(node)
         self.receiver = SnapshotReceiver(node, self.replica_gc)
-        self.consistency = Consistency(node)
+        self.consistency = ConsistencyChecker(node)
         self.scan_backoff = ScanBackoff()
         self._news = True
         self._report_due = False
-        node.questions.answer(SUBJECT, bool, self._inventory)
+        node.member_calls.answer(SUBJECT, bool, self._inventory)
 
     def _is_on(self) -> bool:
         node = self._node
@@ -118,9 +118,9 @@ class Placement:
             yield RangeOperation(
                 "replicate", replica.range_id, False, f"{describe(change)} ({change.reason.name.lower()})"
             )
-        for key in filter(None, (self.sender.under_way, *self.sender.waiting)):
+        for key in filter(None, (self.sender.in_progress, *self.sender.waiting)):
             yield RangeOperation(
-                "snapshot", key[0], key == self.sender.under_way, f"to node {node_of(key[1])}"
+                "snapshot", key[0], key == self.sender.in_progress, f"to node {node_of(key[1])}"
             )
         if (arrival := self.receiver.arrival) is not None:
             arrived = f"{arrival.incoming.size_bytes} bytes from node {node_of(arrival.head.message.sender)}"

@@ -3,7 +3,7 @@
     choose --> add a learner --> it has caught up --> choose again, with it alone --> joint --> Raft leaves that
                              '-> its node is gone, or it is of no use any more --> drop it
 
-The descriptor says how far a change is, so whoever leads next finishes it.
+The descriptor says how far a change is, so the next leader finishes it.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class ReplicateQueue:
         """Propose a configuration. Returns False if the lease is lost or being transferred; the next round retries."""
         with suppress(UnavailableError):
             replica.reconfigure(config)
-        self._node.store.carry_out(replica)
+        self._node.store.process_outputs(replica)
         return replica.raft.config == config
 
 

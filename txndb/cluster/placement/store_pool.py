@@ -47,10 +47,10 @@ class StorePool:
         if report.policy_version < node.policy.version:
             node.send(sender, PolicyNews(node.policy))
         if sender in node.store.absent:
-            node.store.on_back(sender)
+            node.store.on_peer_returned(sender)
             node.send(sender, Descriptors(node.store.descriptors()))
             return True
-        return before is None or report.able > before.able
+        return before is None or report.available > before.available
 
     def on_time(self) -> list[NodeId]:
         """Return the members that have just fallen silent. Called about once a second."""
@@ -64,9 +64,9 @@ class StorePool:
         away = [one for one in others if not self.is_live(one) and one not in node.store.absent]
         for one in away:
             node.store.absent.add(one)
-            node.store.on_away(one)
+            node.store.on_peer_unreachable(one)
         dead = {
-            one: self._judges(one)
+            one: self._observers_of(one)
             for one in others
             if self.is_dead(one) and node.policy.stage(one) < DecommissionStage.STOPPING
         }
@@ -117,9 +117,11 @@ class StorePool:
         node = self._node
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
-        return majority_value([self._misses(judge, member) for judge in self._judges(member)]) > 0
+        return (
+            majority_value([self._reports_silent(judge, member) for judge in self._observers_of(member)]) > 0
+        )
 
-    def _judges(self, member: NodeId) -> list[NodeId]:
+    def _observers_of(self, member: NodeId) -> list[NodeId]:
         node = self._node
         return self._dead.get(member) or [
             one.node for one in node.all_members() if node.policy.stage(one.node) < DecommissionStage.STOPPING
@@ -130,7 +132,7 @@ class StorePool:
         others = [one for one in self.reports if one != self._node.node and self.is_live(one)]
         return {range_id for one in others for range_id in self.reports[one].aligning}
 
-    def _misses(self, judge: NodeId, member: NodeId) -> bool:
+    def _reports_silent(self, judge: NodeId, member: NodeId) -> bool:
         return judge == self._node.node or (self.is_live(judge) and member in self.reports[judge].silent)
 
     def views(self) -> dict[NodeId, NodeView]:
@@ -146,7 +148,7 @@ class StorePool:
         view.leaving = policy.stage(one) is not DecommissionStage.ACTIVE
         if (report := self.reports.get(one)) is not None:
             drained = policy.drained.get(one) == member.incarnation
-            view.takes = view.live and report.able and not (view.leaving or view.dead or drained)
+            view.takes = view.live and report.available and not (view.leaving or view.dead or drained)
             view.receiving, view.replicas = report.receiving, report.replicas
             view.leases, view.load = report.leases, report.load
         return view

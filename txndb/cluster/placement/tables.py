@@ -149,7 +149,9 @@ class InternalTables:
 
     async def _leases(self, catalog: Catalog) -> Rows:
         leaders = sorted((await self._collect())[2].items())
-        return [(range_id, node_of(one.replica), one.term, one.load, one.asleep) for range_id, one in leaders]
+        return [
+            (range_id, node_of(one.replica), one.term, one.load, one.quiesced) for range_id, one in leaders
+        ]
 
     async def _queues(self, catalog: Catalog) -> Rows:
         collect = await collect_inventories(self._node)

@@ -28,7 +28,7 @@ _SIZES: Final = {"GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10, "B": 1}
 _DEMAND: Final = re.compile(r"[+-][^=,\[\]{}\"]+=[^,\[\]{}\"]+")
 
 
-class Kind(NamedTuple):
+class SettingType(NamedTuple):
     """The type of a setting. `read` raises `ValueError` for text that does not match `expected`."""
 
     read: Callable[[str], Any]
@@ -53,7 +53,7 @@ def _read_size(text: str) -> int:
 
 def _number(
     read: Callable[[str], int], units: Mapping[str, int], low: int, high: int, *, off: bool = False
-) -> Kind:
+) -> SettingType:
     def within(text: str) -> int:
         value = 0 if text.lower() == "off" else read(text)
         if not (low <= value <= high or (off and not value)):
@@ -64,7 +64,7 @@ def _number(
         whole = (f"{value // size}{unit}" for unit, size in units.items() if value and not value % size)
         return next(whole, str(value))
 
-    return Kind(within, show, f"a value from {show(low)} to {show(high)}" + ", or 0 for never" * off)
+    return SettingType(within, show, f"a value from {show(low)} to {show(high)}" + ", or 0 for never" * off)
 
 
 def _read_switch(text: str) -> bool:
@@ -115,17 +115,17 @@ _YEAR: Final = 365 * _TIMES["d"]
 SETTINGS: Final = {
     "node_dead_after": _number(read_duration, _TIMES, 2_000_000, _YEAR),
     "snapshot_rate": _number(_read_size, _SIZES, 1 << 20, 1 << 40),
-    "rebalance": Kind(_read_switch, lambda value: "on" if value else "off", "on or off"),
+    "rebalance": SettingType(_read_switch, lambda value: "on" if value else "off", "on or off"),
     "range_split_load": _number(int, {}, 10, 1_000_000, off=True),
     "range_merge_after": _number(read_duration, _TIMES, 1_000_000, _YEAR, off=True),
     "consistency_check_interval": _number(read_duration, _TIMES, 1_000_000, _YEAR, off=True),
 }
 ZONE_OPTIONS: Final = {
     "num_replicas": _number(int, {}, 1, REPLICAS_MAX),
-    "constraints": Kind(
+    "constraints": SettingType(
         _read_constraints, _show_constraints, """'[+region=eu, -zone=b]' or '{"+region=eu": 2}'"""
     ),
-    "lease_preferences": Kind(
+    "lease_preferences": SettingType(
         _read_preferences,
         lambda value: _show_list(tuple(map(_show_list, value))),
         "'[[+region=eu], [+region=us]]'",
@@ -134,7 +134,7 @@ ZONE_OPTIONS: Final = {
 }
 
 
-def kind_of(kinds: Mapping[str, Kind], name: str) -> Kind:
+def kind_of(kinds: Mapping[str, SettingType], name: str) -> SettingType:
     """Return the type of a setting or zone option. Raises 42704 for an unknown name."""
     if name not in kinds:
         what = "cluster setting" if kinds is SETTINGS else "zone option"
@@ -142,7 +142,7 @@ def kind_of(kinds: Mapping[str, Kind], name: str) -> Kind:
     return kinds[name]
 
 
-def read_value(kinds: Mapping[str, Kind], name: str, text: str) -> Any:
+def read_value(kinds: Mapping[str, SettingType], name: str, text: str) -> Any:
     """Parse the value of a setting or zone option. Raises 22023 if it is invalid."""
     kind = kind_of(kinds, name)
     if len(text) > TEXT_MAX:

@@ -34,7 +34,7 @@ ASK_EVERY_S: Final = 0.2
 SUBJECT: Final = "checksum"
 
 
-class Comparison(msgspec.Struct, frozen=True, array_like=True):
+class ChecksumRequest(msgspec.Struct, frozen=True, array_like=True):
     """Asks a replica for its checksum at an index, or sends it the checksum on which a quorum agrees."""
 
     range_id: RangeId
@@ -43,7 +43,7 @@ class Comparison(msgspec.Struct, frozen=True, array_like=True):
     agreed: bytes = b""
 
 
-def summing(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+def running_checksums(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
     """Yield the SHA-256 of growing prefixes of the pairs. The last one covers all pairs."""
     digest, size = hashlib.sha256(), 0
     for key, value in pairs:
@@ -55,7 +55,7 @@ def summing(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
     yield digest.digest()
 
 
-class Consistency:
+class ConsistencyChecker:
     """Runs the consistency checks of one node, as leader and as follower."""
 
     def __init__(self, node: HoldingNode) -> None:
@@ -66,7 +66,7 @@ class Consistency:
         self._last = RangeId(0)
         self.checking: set[RangeId] = set()
         self.checked_count = self.differing_count = self.quarantined_count = 0
-        node.questions.answer(SUBJECT, Comparison, self._answer)
+        node.member_calls.answer(SUBJECT, ChecksumRequest, self._answer)
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Start the next check when it is due. Checks are spread over the interval."""
@@ -104,7 +104,7 @@ class Consistency:
             while loop.time() < until_s and len(sums) < len(config.electorate):
                 await asyncio.sleep(ASK_EVERY_S)
                 for one in config.electorate:
-                    if one not in sums and (found := await self._ask(Comparison(range_id, one, index))):
+                    if one not in sums and (found := await self._ask(ChecksumRequest(range_id, one, index))):
                         sums[one] = found
             self.checked_count += len(sums) > 1
             if len(set(sums.values())) > 1:
@@ -125,12 +125,12 @@ class Consistency:
         self._node.env.event(f"the replicas of range {range_id} differ at index {index}: {said}{verdict}")
         for one, found in sums.items():
             if agreed and found != agreed:
-                await self._ask(Comparison(range_id, one, index, agreed))
+                await self._ask(ChecksumRequest(range_id, one, index, agreed))
 
-    async def _ask(self, question: Comparison) -> bytes | None:
-        return await self._node.questions.ask(node_of(question.replica), SUBJECT, question, bytes)
+    async def _ask(self, question: ChecksumRequest) -> bytes | None:
+        return await self._node.member_calls.ask(node_of(question.replica), SUBJECT, question, bytes)
 
-    async def _answer(self, asked: Comparison) -> bytes:
+    async def _answer(self, asked: ChecksumRequest) -> bytes:
         """Return this replica's checksum, or b"" if there is none yet. Discard its state if a quorum disagrees."""
         slot, (index, task) = (
             self._node.store.slots.get(asked.range_id),
@@ -152,7 +152,7 @@ class Consistency:
 
 async def _sum(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
     whole = b""
-    for so_far in summing(pairs):
+    for so_far in running_checksums(pairs):
         whole = so_far
         await asyncio.sleep(STEP_PAUSE_S)
     return whole

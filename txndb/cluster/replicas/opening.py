@@ -64,16 +64,16 @@ def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
     known, batch = dict(log.replicas()), WriteBatch()
     for key, _ in engine.iterate(*keys.range_ids_span()):
         range_id = keys.decode_range_id(key)[0]
-        if key != keys.marker_key(range_id) or (absence := read_marker(engine, range_id)) is None:
+        if key != keys.marker_key(range_id) or (marker := read_marker(engine, range_id)) is None:
             continue
         delete_state(batch, engine, range_id)
-        if known.get(range_id) != absence.replica_id and not absence.merged_away:
+        if known.get(range_id) != marker.replica_id and not marker.merged_away:
             batch.delete(key)
-        elif absence.merged_away:
-            if log.tombstone_of(range_id) >= absence.replica_id:
+        elif marker.merged_away:
+            if log.tombstone_of(range_id) >= marker.replica_id:
                 batch.delete(key)
-            log.bury(range_id, absence.replica_id)
-        elif log.replica(range_id, absence.replica_id).truncation_known:
+            log.add_tombstone(range_id, marker.replica_id)
+        elif log.replica(range_id, marker.replica_id).truncation_known:
             uninitialized.add(range_id)
         else:
             batch.delete(key)  # it never had a state, like any replica that a message created

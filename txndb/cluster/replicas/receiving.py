@@ -47,7 +47,7 @@ class SnapshotReceiver:
         self._node = node
         self._replica_gc = replica_gc
         self.arrival: SnapshotTransfer | None = None
-        node.questions.answer(POSITION, SnapshotHeader, self._position)
+        node.member_calls.answer(POSITION, SnapshotHeader, self._position)
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a stream. Raises `DamagedError` if it is corrupted, and `ProtocolError` if it is not a snapshot."""

@@ -78,18 +78,18 @@ class ReplicaGC:
 
     async def _ask(self, slot: Slot, known: RangeDescriptor) -> None:
         try:
-            if await self._is_out(slot, known):
+            if await self._is_removed(slot, known):
                 state = slot.replica.state
                 if state is None or self.pending_merge_of(state) is None:
                     self._node.store.destroy(slot)
         except TxndbError:
             slot.replica.wake()  # a quiescent replica would never be checked again
-            self._node.store.carry_out(slot.replica)
+            self._node.store.process_outputs(slot.replica)
         finally:
             self._asking.discard(known.range_id)
         self._ask_next()
 
-    async def _is_out(self, slot: Slot, known: RangeDescriptor) -> bool:
+    async def _is_removed(self, slot: Slot, known: RangeDescriptor) -> bool:
         sender = self._node.sender
         answer: api.Description = await sender.describe(
             known.start, sender.deadline_us(ASKING_US), measure=False

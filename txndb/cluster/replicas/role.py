@@ -19,7 +19,7 @@ class HoldingNode(Gateway, Protocol):
     env: Environment
     options: NodeOptions
     engine: Engine
-    questions: MemberCalls
+    member_calls: MemberCalls
 
     @property
     def store(self) -> Store:

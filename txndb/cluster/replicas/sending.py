@@ -36,7 +36,7 @@ class SnapshotSender:
 
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
-        self.under_way: tuple[RangeId, ReplicaId] | None = None
+        self.in_progress: tuple[RangeId, ReplicaId] | None = None
         self.waiting: dict[tuple[RangeId, ReplicaId], Replica] = {}
         self.sent_bytes = self.resumed_count = 0
         self._bound: asyncio.Timeout | None = None
@@ -54,7 +54,7 @@ class SnapshotSender:
         """Fail the snapshots for an unreachable node, whose responses will not arrive."""
         for key in [key for key in self.waiting if node_of(key[1]) == peer]:
             self._report(self.waiting.pop(key), key[1], 0)
-        if self.under_way is not None and node_of(self.under_way[1]) == peer:
+        if self.in_progress is not None and node_of(self.in_progress[1]) == peer:
             bound, self._bound = self._bound, None
             if bound is not None and not bound.expired():
                 bound.reschedule(0)
@@ -62,7 +62,7 @@ class SnapshotSender:
     async def _send_all(self) -> None:
         try:
             while self.waiting:
-                key = self.under_way = next(iter(self.waiting))
+                key = self.in_progress = next(iter(self.waiting))
                 replica, index = self.waiting.pop(key), 0
                 try:
                     if _is_due(replica, key[1]):
@@ -71,7 +71,7 @@ class SnapshotSender:
                     replica.pace_bytes_per_s = 0
                     self._report(replica, key[1], index)
         finally:
-            self.under_way, self._running = None, False
+            self.in_progress, self._running = None, False
 
     def _report(self, replica: Replica, to: ReplicaId, index: int) -> None:
         replica.raft.report_snapshot(to, bool(index), index)
@@ -108,7 +108,7 @@ class SnapshotSender:
         until_s = loop.time() + RESUME_S
         while outgoing.read_count >= RESUMED_CHUNKS_MIN and loop.time() < until_s and _is_due(replica, to):
             await asyncio.sleep(ASK_EVERY_S)
-            position = await self._node.questions.ask(node_of(to), POSITION, outgoing.head, int)
+            position = await self._node.member_calls.ask(node_of(to), POSITION, outgoing.head, int)
             if position is not None:
                 return position
         return 0

@@ -232,7 +232,7 @@ class Store:
     @property
     def has_room(self) -> bool:
         """Whether the disk has room for new data. If not, other nodes should hold the leases (P1)."""
-        return self._room.is_left
+        return self._room.for_proposals
 
     @property
     def takes_entries(self) -> bool:
@@ -250,7 +250,7 @@ class Store:
 
     @property
     def absent(self) -> set[NodeId]:
-        """Members that no range stays awake for, until `on_back`."""
+        """Members that no range stays awake for, until `on_peer_returned`."""
         return self._room.absent
 
     @property
@@ -342,20 +342,20 @@ class Store:
             return replica.handle(request, handle)
         finally:
             if replica.out:
-                self._carry_out(slot)
+                self._process_outputs(slot)
 
     def drop_dead(self, replica: Replica, attempt: AttemptId) -> PreparedAttempt | None:
         """Drop an attempt whose gateway forgot it or is dead (K5). Returns its prepare record, if any, to recover."""
         if replica.leaseholder is None:
             return None
         record = replica.leaseholder.drop_dead(attempt)
-        self.carry_out(replica)
+        self.process_outputs(replica)
         return record
 
     def propose(self, replica: Replica, command: Command) -> None:
         """Propose one of the node's own commands. Raises a `TxndbError` if the replica is no longer the leader."""
         replica.propose(command)
-        self.carry_out(replica)
+        self.process_outputs(replica)
 
     def on_raft(self, envelope: RaftEnvelope) -> None:
         """Step a Raft message from a peer."""
@@ -366,7 +366,7 @@ class Store:
         if not self._takes_data and isinstance(message, Append) and _any_brings_data(message.entries):
             return
         slot.replica.step(message)
-        self._carry_out(slot)
+        self._process_outputs(slot)
 
     def slot_of(self, range_id: RangeId, to: ReplicaId) -> Slot | None:
         """Find a message's recipient, creating a replica to hold its vote unless a tombstone covers its id (P5)."""
@@ -383,13 +383,13 @@ class Store:
 
     # -- what replicas want done ---------------------------------------------------------------------------
 
-    def carry_out(self, replica: Replica) -> None:
+    def process_outputs(self, replica: Replica) -> None:
         """Process a replica's outputs. Call it after each step that was not taken through this store."""
         slot = self.slots.get(replica.range_id)
         if slot is not None and slot.replica is replica:
-            self._carry_out(slot)
+            self._process_outputs(slot)
 
-    def _carry_out(self, slot: Slot) -> None:
+    def _process_outputs(self, slot: Slot) -> None:
         if self.recorder is not None:
             self.recorder.after_step(slot.replica)
         out = slot.replica.out
@@ -424,7 +424,7 @@ class Store:
         slot.timer = None
         if not self._closed:
             slot.replica.on_time()
-            self._carry_out(slot)
+            self._process_outputs(slot)
 
     def mark(self, replica: Replica) -> None:
         """Schedule a replica whose Raft state machine has a Ready."""
@@ -537,7 +537,7 @@ class Store:
         self.write(batch)
         slot.partial = partial
         replica.discard_state()
-        self._carry_out(slot)
+        self._process_outputs(slot)
         return True
 
     def _on_needs_snapshot(self, slot: Slot, output: NeedsSnapshot) -> None:
@@ -560,13 +560,15 @@ class Store:
         slot.gone, slot.incoming, slot.installing, slot.partial = True, None, None, None
         self._settle(slot)
         replica.discard_state()
-        self._carry_out(slot)
-        task: asyncio.Task[None] = self._owner.spawn(self._bury(replica), f"end r{replica.range_id}")
+        self._process_outputs(slot)
+        task: asyncio.Task[None] = self._owner.spawn(
+            self._finish_destroy(replica), f"end r{replica.range_id}"
+        )
         return task
 
-    async def _bury(self, replica: Replica) -> None:
+    async def _finish_destroy(self, replica: Replica) -> None:
         await self.sync()
-        self.log.bury(replica.range_id, replica.replica_id)
+        self.log.add_tombstone(replica.range_id, replica.replica_id)
         await self.flush()
         batch = WriteBatch()
         delete_state(batch, self.engine, replica.range_id)
@@ -589,7 +591,7 @@ class Store:
                 raft.excuse(silent, now_us, self.env.transport.reachable_us(node_of(silent)))
             slot.replica.tick(now_us)
             if slot.replica.out:
-                self._carry_out(slot)
+                self._process_outputs(slot)
 
     def _pump(self) -> None:
         self._pump_due = False
@@ -677,7 +679,7 @@ class Store:
                 self.elections_won += replica.leaseholder is not None
                 self.leases_lost += before is not None and not before.frozen  # a frozen one was transferred
             if replica.out:
-                self._carry_out(slot)
+                self._process_outputs(slot)
         if ready.messages:
             range_id = replica.range_id
             send = self._owner.send
@@ -691,7 +693,7 @@ class Store:
                 return
             self.applied_count += len(ready.committed)
             if replica.out:
-                self._carry_out(slot)
+                self._process_outputs(slot)
         for to in ready.snapshots_wanted:
             if replica.raft.awaits_snapshot(to):  # another replica may have become leader during the flush
                 self._owner.start_snapshot(replica, to)
@@ -700,7 +702,7 @@ class Store:
         if replica.leaseholder is not None:
             replica.leaseholder.on_lease()
         if replica.out:
-            self._carry_out(slot)
+            self._process_outputs(slot)
         if len(ready.committed) == APPLY_ENTRIES_MAX:
             self._loop.call_soon(self._mark, slot)  # let other work run first
         elif replica.raft.has_ready():
@@ -725,7 +727,7 @@ class Store:
             return False
         slot.incoming = incoming
         slot.replica.step(message)
-        self._carry_out(slot)
+        self._process_outputs(slot)
         if not slot.replica.raft.is_restoring:
             slot.incoming = None
         return True
@@ -876,37 +878,37 @@ class Store:
         """Check the free space. Proposals are refused before the reserve is used, and it is refilled later (P1)."""
         try:
             await self.env.log_io.run(self.log.refill_reserve)
-            is_left, for_entries, self.free_bytes = await self.env.log_io.run(
+            for_proposals, for_entries, self.free_bytes = await self.env.log_io.run(
                 lambda: (self.log.has_room(), self.log.can_grow(), self.log.disk.free_bytes())
             )
         except OSError as error:
             self.env.fatal(error)
             return
         room = self._room
-        if (is_left, for_entries) != (room.is_left, room.for_entries):
-            room.is_left, room.for_entries = is_left, for_entries
-            if is_left:
+        if (for_proposals, for_entries) != (room.for_proposals, room.for_entries):
+            room.for_proposals, room.for_entries = for_proposals, for_entries
+            if for_proposals:
                 self.env.event("disk: there is room again")
             elif for_entries:
                 self.env.event("disk: nearly full; no new data is taken, and leases go to nodes with room")
             else:
                 self.env.event("disk: full; this node's replicas fall behind until there is room")
 
-    def on_away(self, peer: NodeId) -> None:
+    def on_peer_unreachable(self, peer: NodeId) -> None:
         """Wake the replicas that an unreachable peer leads, so that they elect another leader."""
         for slot in self.slots.values():
             if node_of(slot.replica.raft.leader) == peer:
                 slot.replica.wake()
-                self._carry_out(slot)
+                self._process_outputs(slot)
 
-    def on_back(self, peer: NodeId) -> None:
+    def on_peer_returned(self, peer: NodeId) -> None:
         """Wake the leaders of a returned peer's ranges, which may have quiesced without it."""
         self.absent.discard(peer)
         for slot in self.slots.values():
             replica = slot.replica
             if replica.leaseholder is not None and peer in map(node_of, replica.raft.config.members):
                 replica.wake()
-                self._carry_out(slot)
+                self._process_outputs(slot)
 
     def attest_when_idle(self) -> None:
         """When the queue has emptied, an empty flush attests the last one (P6)."""
@@ -927,8 +929,8 @@ class Store:
 
     def last_descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
         """Like `descriptor_of`, but also for a replica that has become uninitialized."""
-        absence = read_marker(self.engine, range_id)
-        return self.descriptor_of(range_id) if absence is None else absence.former
+        marker = read_marker(self.engine, range_id)
+        return self.descriptor_of(range_id) if marker is None else marker.former
 
     def descriptors(self) -> list[RangeDescriptor]:
         """The descriptors of all initialised replicas here."""

@@ -18,7 +18,7 @@ METHOD: Final = "question"
 TIMEOUT_US: Final = 2_000_000
 
 
-class _Addressed(msgspec.Struct, frozen=True, array_like=True):
+class _MemberRequest(msgspec.Struct, frozen=True, array_like=True):
     cluster_id: bytes
     to: NodeId
     subject: str
@@ -54,7 +54,7 @@ class MemberCalls:
     async def ask(self, to: NodeId, subject: str, question: object, answer: type[T]) -> T | None:
         """Call a member, which may be this one. Returns None if it does not answer."""
         node, encode = self._node, msgspec.msgpack.encode
-        payload = encode(_Addressed(node.cluster_id, to, subject, encode(question)))
+        payload = encode(_MemberRequest(node.cluster_id, to, subject, encode(question)))
         if to == node.node:
             return msgspec.msgpack.decode(await self.on_call(payload), type=answer)
         address = next((member.address for member in node.all_members() if member.node == to), "")
@@ -68,7 +68,7 @@ class MemberCalls:
 
     async def on_call(self, payload: bytes) -> bytes:
         """Dispatch a call to the handler of its subject."""
-        asked = msgspec.msgpack.decode(payload, type=_Addressed)
+        asked = msgspec.msgpack.decode(payload, type=_MemberRequest)
         if (asked.cluster_id, asked.to) != (self._node.cluster_id, self._node.node):
             raise UnavailableError("another node is here now")
         if asked.subject not in self._subjects:

@@ -121,7 +121,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
 
     policy_version: int
     """The version of the policy that the sender has synced."""
-    able: bool
+    available: bool
     """Whether it has room, trusts its clock and is not about to stop."""
     receiving: bool
     replicas: int

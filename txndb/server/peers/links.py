@@ -67,7 +67,7 @@ class FrameReceiver(Protocol):
     def on_peer_down(self, peer: NodeId) -> None: ...
 
 
-class Local:
+class LocalEndpoint:
     """This node's identity in the cluster, and the destinations of its frames and log lines."""
 
     def __init__(
@@ -177,7 +177,7 @@ class _Outgoing(asyncio.Protocol):
 class Peer:
     """The send queue and the outgoing connection to one peer, which is dialled again whenever it is lost."""
 
-    def __init__(self, local: Local, node: NodeId, address: str) -> None:
+    def __init__(self, local: LocalEndpoint, node: NodeId, address: str) -> None:
         self.node = node
         self.address = address
         self.dropped_frames = 0
@@ -429,7 +429,7 @@ class IncomingRegistry:
 
     def __init__(self, event: Callable[[str], None], on_sign_of_life: Callable[[NodeId], None]) -> None:
         self.event = event
-        self.local: Local | None = None
+        self.local: LocalEndpoint | None = None
         self._on_sign_of_life = on_sign_of_life
         self._connections: dict[Incoming, None] = {}
         self._unidentified: dict[Incoming, None] = {}

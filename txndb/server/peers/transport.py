@@ -34,7 +34,7 @@ from txndb.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.logs import RateLimitedLog, quoted
 from txndb.server.peers.handshake import HTTP2_MAGIC, MAGIC
-from txndb.server.peers.links import Incoming, IncomingRegistry, Local, Peer
+from txndb.server.peers.links import Incoming, IncomingRegistry, LocalEndpoint, Peer
 from txndb.server.peers.rpc import RpcClient, RpcServer, SnapshotHead
 from txndb.tls.tunnel import HANDSHAKE, NODE_NAME, Tunnel
 
@@ -180,7 +180,7 @@ class ServerTransport:
         self.registry = IncomingRegistry(event, self._on_sign_of_life)
         self.peers: dict[NodeId, Peer] = {}
         self._addresses: dict[NodeId, str] = {}
-        self._local: Local | None = None
+        self._local: LocalEndpoint | None = None
         self._listener: asyncio.Server | None = None
         self._rpc_server: RpcServer | None = None
         self._rpc_address: str | tuple[str, int] = ""
@@ -211,7 +211,7 @@ class ServerTransport:
 
     def start(self, node: NodeId, incarnation: int, cluster_id: bytes, receiver: Receiver) -> None:
         """Begin to accept and make peer connections as this member."""
-        self._local = self.registry.local = Local(
+        self._local = self.registry.local = LocalEndpoint(
             node, incarnation, cluster_id, receiver, self.event, self._new_tunnel
         )
         if self._rpc_server is not None:

@@ -426,10 +426,10 @@ class PgConnection:
         final = bool(queue) and type(queue[0]) is frontend.Sync
         result = await self._session.run_portal(message.portal, message.max_rows, final=final)
         if shape is not None and result.rows and message.portal in self._portals:
-            self._must_be_as_described(message.portal, result)
+            self._check_described_columns(message.portal, result)
         await self._send(result, shape)
 
-    def _must_be_as_described(self, portal: str, result: WireResult) -> None:
+    def _check_described_columns(self, portal: str, result: WireResult) -> None:
         """Refuse to send rows whose columns differ from those described to the client. The session checks this before
         it runs a statement, so the remaining case is a cursor whose name another cursor has taken."""
         columns = self._portals[portal][0].prepared.columns

@@ -13,7 +13,7 @@ from txndb.txn.coordinator import Transaction
 
 _ask = NodeLeases._ask
 _needs_no_new_lease = NodeLeases._needs_no_new_lease
-_free_commit = Transaction.free_commit
+_lift_lease_deadline = Transaction.lift_lease_deadline
 
 
 async def _build_on_any(self: NodeLeases, txn: Any, lease: Any, version: int) -> None:
@@ -69,7 +69,9 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "D4": [
         Variant(NodeLeases, "_wait_for_older", _wait_for_nobody),
         Variant(NodeLeases, "_ask", _ask_nobody),
-        Variant(Transaction, "free_commit", lambda self, at: _free_commit(self, Timestamp(0))),
+        Variant(
+            Transaction, "lift_lease_deadline", lambda self, at: _lift_lease_deadline(self, Timestamp(0))
+        ),
     ],
     "D5": [
         Variant(NodeLeases, "_was_revoked", lambda self, number: False),

@@ -73,7 +73,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "G1": [Variant(quorum, "reached", _incoming_only)],
     "G2": [Variant(Raft, "is_settled", lambda self: True)],
     "G4": [Variant(Raft, "may_promote", lambda self, learner: True)],
-    "G5": [Variant(ReplicaGC, "_is_out", _silence_is_proof)],
+    "G5": [Variant(ReplicaGC, "_is_removed", _silence_is_proof)],
     "G8": [Variant(OutgoingSnapshot, "__init__", _of_many_views)],
     "G10": [Variant(replicate_queue, "choose_change", _remove_first)],
     "G14": [Variant(MergeQueue, "_thaw", _stay_frozen)],

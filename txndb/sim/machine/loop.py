@@ -11,7 +11,7 @@ context on to every task, timer and future callback made there, so the loop can 
 Invariants:
 1. Virtual time never goes back, and never moves while a callback is ready.
 2. After `Incarnation.kill` no callback, timer or task step of that incarnation runs, `finally` blocks included: its
-   tasks are kept, unfinished, in the loop's graveyard until `bury`.
+   tasks are kept, unfinished, in the loop's graveyard until `dispose`.
 3. Callbacks of a paused incarnation run after `resume`, in the order in which they became due.
 4. An exception that leaves a callback leaves `run_until_us` too: in a simulation it is a violation.
 5. At one instant no more than `callbacks_at_once_max` callbacks run; beyond that it is a livelock, and reported.
@@ -271,7 +271,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         """Put back what was deferred."""
         self._queue.extend(handles)
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """End the simulation. Nothing scheduled runs any more, and unfinished tasks are dropped silently."""
         self._buried = True
         unfinished = [*self.graveyard, *asyncio.all_tasks(self)]

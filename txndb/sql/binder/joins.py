@@ -125,8 +125,8 @@ def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, n
     """Return the equalities of USING or NATURAL, and put the merged columns first in `names`."""
     using = item.using
     if item.natural:
-        rights = {c.name for c in right.columns if c.starred}
-        using = tuple(dict.fromkeys(c.name for c in left.columns if c.starred and c.name in rights))
+        right_names = {c.name for c in right.columns if c.starred}
+        using = tuple(dict.fromkeys(c.name for c in left.columns if c.starred and c.name in right_names))
     if item.using_alias:
         names.add_table(item.using_alias, [], [])
     conditions, stored = [], []

@@ -199,7 +199,7 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
         schema="public",
         table=codec.table.name,
         constraint=index.name,
-    ).showing(codec.table, index.columns)
+    ).restrict_detail_to(codec.table, index.columns)
 
 
 def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:

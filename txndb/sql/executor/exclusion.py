@@ -108,7 +108,7 @@ class Exclusion:
             detail=f"Key ({names})=({new}) conflicts with existing key ({names})=({old}).",
             table=table.name,
             constraint=index.name,
-        ).showing(table, index.columns)
+        ).restrict_detail_to(table, index.columns)
 
 
 def comparison(operator: str, type_: SqlType) -> Callable[[Any, Any], Any]:

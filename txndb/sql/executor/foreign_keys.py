@@ -164,7 +164,7 @@ class Reference:
         names, values = _named(self.child, self.desc.columns, row)
         return self._violation(
             f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
-        ).showing(self.child.table, self.desc.columns)
+        ).restrict_detail_to(self.child.table, self.desc.columns)
 
     def _referenced(self, row: Row) -> SqlError:
         names, values = _named(self.parent, self.desc.referenced, row)
@@ -177,7 +177,7 @@ class Reference:
             schema="public",
             table=child,
             constraint=self.desc.name,
-        ).showing(self.parent.table, self.desc.referenced)
+        ).restrict_detail_to(self.parent.table, self.desc.referenced)
 
     # --- the child's side
 

@@ -109,13 +109,13 @@ class IndexCodec:
         full_kinds, full_pads = [key_kinds[p] for p in full], [p in pads for p in full]
         taken: dict[str, Any] = {"positions": full, "padded": full_pads, "forms": [forms[p] for p in full]}
         self.full_key = key_encoder(full_kinds, directions, self.prefix, **taken)
-        """Of a row: the indexed columns and the primary key's."""
+        """Encodes a row's indexed columns and primary key columns."""
         self.full_keys = keys_encoder(full_kinds, directions, self.prefix, **taken)
         taken = {"positions": index.columns, "padded": self.pads, "forms": self.forms}
         self.unique_key = key_encoder(self.kinds, self.descending, self.prefix, **taken)
-        """Of a row: the indexed columns."""
+        """Encodes a row's indexed columns."""
         self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken)
-        """Of many rows."""
+        """Like `unique_key`, for many rows."""
         self.stored = stored_positions(table, index)
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
         """The columns that decide on a row's entry."""
@@ -264,7 +264,7 @@ class TableCodec:
 
 
 def _taker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
-    """What takes these columns out of a row."""
+    """Return a function that extracts these columns from a row."""
     if len(positions) == 1:
         only = positions[0]
         return lambda row: (row[only],)

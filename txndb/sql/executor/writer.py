@@ -117,7 +117,7 @@ class Constraints:
                     schema="public",
                     table=table,
                     constraint=name,
-                ).showing(self.codec.table, self._shown())
+                ).restrict_detail_to(self.codec.table, self._shown())
 
     def _null(self, row: Row, name: str) -> SqlError:
         table = self.codec.table.name
@@ -128,7 +128,7 @@ class Constraints:
             schema="public",
             table=table,
             column=name,
-        ).showing(self.codec.table, self._shown())
+        ).restrict_detail_to(self.codec.table, self._shown())
 
     def _shown(self) -> list[int]:
         return [column.position for column in self.codec.table.columns if not column.hidden]
@@ -160,7 +160,7 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
         schema="public",
         table=table.name,
         constraint=index.name,
-    ).showing(table, index.columns)
+    ).restrict_detail_to(table, index.columns)
 
 
 def has_after_checks(table: TableDesc) -> bool:
@@ -336,7 +336,7 @@ async def read_index_values(codec: TableCodec, txn: Txn, rows: Rows, lock: Lock 
 
 
 def row_writes(codec: TableCodec, row: Row) -> list[Write]:
-    """What is stored for a row: itself, then its index entries."""
+    """Return the writes that store a row: the row itself, then its index entries."""
     return [
         (codec.key_of(row), codec.encode(row)),
         *(codec.entry(c, row) for c in codec.secondary if c.holds(row)),
@@ -405,7 +405,7 @@ async def replace_rows(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> Non
 def _replace(
     codec: TableCodec, before: Row, after: Row, moved: bool, deletes: list[bytes], puts: list[Write]
 ) -> None:
-    """What one row's change writes."""
+    """Return the writes for the change of one row."""
     if moved:
         deletes.append(codec.key_of(before))
     puts.append((codec.key_of(after), codec.encode(after)))

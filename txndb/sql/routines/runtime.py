@@ -1,4 +1,4 @@
-"""What compiled expressions and data changes call for users' functions and triggers: a session's `env.routines`."""
+"""A session's `env.routines`, through which compiled expressions and DML call user functions and triggers."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ CALLS_A_STACK: Final = 4
 
 
 class Routines:
-    """One session's."""
+    """Runs the functions and triggers of one session."""
 
     def __init__(self, session: Session) -> None:
         self.call_stack = CallStack(session)
         self.watchers: list[StatementSnapshot] = []
-        """Who has to hear of rows that are written."""
+        """The watchers that must be notified of written rows."""
         self._session = session
         self._context = session.context
         self.trigger_depth = 0

@@ -1,4 +1,4 @@
-"""What all sessions of a node share: the key space, catalog leases, plan and syntax caches, clock and chance."""
+"""The services that a node's sessions share: the key space, catalog leases, caches, the clock and randomness."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PROCESSES_MAX: Final = (1 << 20) - 1
 NODES_TOLD_APART: Final = 1 << 11
 PLANS_CACHED: Final = 1024
 PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
-"""Characters of the texts whose plans are kept: a plan of many parameters takes a hundred times its text."""
+"""The total length of the texts whose plans are cached. A plan with many parameters takes 100 times its text."""
 PLAN_TEXT_LIGHT: Final = 1024
 """Plans of shorter texts are bounded by their number alone."""
 SYNTAX_CACHE_SIZE: Final = 512
@@ -42,16 +42,16 @@ SYNTAX_TEXT_MAX: Final = 2048
 
 
 class Admin(Protocol):
-    """What SQL asks of the cluster beside reads and writes."""
+    """The cluster operations that SQL needs other than reads and writes."""
 
     async def split(self, key: bytes) -> None:
-        """Make `key` the start of a range; returns when it is."""
+        """Make `key` the start of a range, and wait until it is."""
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """The ranges that overlap [start, end), in key order."""
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
-        """Nothing is left of an index that was dropped."""
+        """Note that all entries of a dropped index have been deleted."""
 
     @property
     def control(self) -> ClusterControl:
@@ -59,65 +59,65 @@ class Admin(Protocol):
 
     @property
     def cluster_name(self) -> str:
-        """What no other cluster is called."""
+        """The cluster's unique name."""
 
     async def open_location(self, address: str) -> Location:
-        """Where backups are."""
+        """Open a backup location."""
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
-        """Begin or end recording on all nodes, for a statement that is traced; at the end, what they have recorded."""
+        """Start or stop tracing a statement on all nodes. Stopping returns the recorded spans."""
 
 
 class NoAdmin:
-    """Where there are no ranges (tests): the statements say so."""
+    """The `Admin` of tests that run without ranges. It refuses the statements that need a cluster."""
 
     cluster_name = ""
 
     @property
     def control(self) -> ClusterControl:
-        """Refused."""
+        """Refuse, because there is no cluster."""
         raise FeatureNotSupportedError("this server is no node of a cluster")
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
-        """It had no ranges."""
+        """Do nothing, because the index had no ranges."""
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
-        """There is nothing below the statement."""
+        """Return no spans, because there are no nodes to trace."""
         return []
 
     async def open_location(self, address: str) -> Location:
-        """Refused."""
+        """Refuse, because there is no cluster."""
         raise FeatureNotSupportedError("this server has no place for backups")
 
     async def split(self, key: bytes) -> None:
-        """Refused."""
+        """Refuse, because there is no cluster."""
         raise FeatureNotSupportedError("this server has no ranges to split")
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
-        """None known."""
+        """Return no ranges."""
         return []
 
 
 class Cache:
-    """A map bounded by its entries and by their weight in all, least recently used out first; the newest stays."""
+    """An LRU map that is limited in its number of entries and their total weight. The newest entry always stays."""
 
     def __init__(self, capacity: int, weight_max: int = 0) -> None:
         self._capacity = capacity
         self._weight_max = weight_max
         self._weight = 0
         self._weights: dict[Any, int] = {}
-        """Of the entries that have one."""
+        """The weights of the entries that have one."""
         self._entries: OrderedDict[Any, Any] = OrderedDict()
 
     def get(self, key: Any) -> Any:
-        """The entry, or None."""
+        """Return the entry, or None."""
         entry = self._entries.get(key)
         if entry is not None:
             self._entries.move_to_end(key)
         return entry
 
     def put(self, key: Any, entry: Any, weight: int = 0) -> None:
-        """Add or replace one."""
+        """Add or replace an entry."""
         self._entries[key] = entry
         self._weight += weight - self._weights.pop(key, 0)
         if weight:
@@ -130,7 +130,7 @@ class Cache:
             self._weight -= self._weights.pop(oldest, 0)
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all entries."""
         self._entries.clear()
         self._weights.clear()
         self._weight = 0
@@ -140,7 +140,7 @@ class Cache:
 
 
 class SingleNodeHost:
-    """Nobody else is there."""
+    """The host of sessions that run without other nodes."""
 
     node = 0
     incarnation = 1
@@ -157,7 +157,7 @@ class SingleNodeHost:
 
 
 class SqlServices:
-    """One per node. `wall_us` is microseconds since the Unix epoch; chance is injected."""
+    """The services of one node. `wall_us` is microseconds since the Unix epoch, and randomness is injected."""
 
     def __init__(
         self,
@@ -176,7 +176,7 @@ class SqlServices:
         monotonic_us: Callable[[], int] | None = None,
     ) -> None:
         self.budget = budget if budget is not None else Budget(kv.limits)
-        """What statements may hold in memory."""
+        """The memory budget of statements."""
         self.kv = kv
         self.leases = leases
         self.wall_us = wall_us
@@ -197,7 +197,7 @@ class SqlServices:
         self.admin: Admin = admin if admin is not None else NoAdmin()
         self.server_version = server_version
         self.settings = settings if settings is not None else {}
-        """What session parameters are where the client does not say, as SET would keep them."""
+        """The node's defaults for session parameters, in the form in which SET stores them."""
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """(text, parameter types, role, …) -> Executable."""
@@ -208,20 +208,20 @@ class SqlServices:
         self.host = host if host is not None else SingleNodeHost()
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
         self.swept: set[int] = set()
-        """Databases in which no temporary tables are left of this node's earlier processes."""
+        """The databases that have no temporary tables left from this node's earlier processes."""
         self._sessions_begun = 0
 
     def _wake_lock_waiters(self, lock: bytes) -> None:
-        """An advisory lock is free: whoever waits for it looks again."""
+        """Wake the sessions that wait for an advisory lock, because it was released."""
         self.notifications.send(NO_DATABASE, [Notification(0, lock.hex(), "")])
 
     def new_process_id(self) -> int:
-        """A number for a session that no other one has, on any node: 11 bits of the node's, 20 of its own."""
+        """Return a process id that is unique in the cluster: 11 bits for the node and 20 for the session."""
         self._sessions_begun = self._sessions_begun % PROCESSES_MAX + 1
         return self.host.node % NODES_TOLD_APART * (PROCESSES_MAX + 1) + self._sessions_begun
 
     def parsed(self, sql: str) -> list[ast.Statement]:
-        """The statements of a text; short texts are kept."""
+        """Return the statements of a text. Short texts are cached."""
         from txndb.sql.parse import parse
 
         found: list[ast.Statement] | None = self.syntax.get(sql)

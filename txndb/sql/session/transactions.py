@@ -239,7 +239,7 @@ class Transactions:
         request must not be interrupted (M7).
         """
         age: Age | None = None
-        patience = RetryDeadline(lock_wait_us)
+        deadline = RetryDeadline(lock_wait_us)
         described_columns = len(self.context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self.new_block(age=age)
@@ -249,7 +249,7 @@ class Transactions:
             try:
                 return await self.run_once(block, work)
             except RetryError as error:
-                patience.check_deadline(error)
+                deadline.check_deadline(error)
                 del self.context.notices[described_columns:]
                 if self.context.locks.taken_by_statement:
                     await self.context.locks.release_statement_locks()

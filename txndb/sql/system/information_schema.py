@@ -170,7 +170,7 @@ def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]
 
 
 def _stored_type(view: View, type_oid: int, domain_id: int = 0) -> dict[str, Any]:
-    """What is different in a column of a user's type."""
+    """Return the fields that differ for a column of a user-defined type."""
     domain = view.catalog.by_id(domain_id) if domain_id else None
     if isinstance(domain, TypeDesc):
         return {
@@ -189,7 +189,7 @@ def _stored_type(view: View, type_oid: int, domain_id: int = 0) -> dict[str, Any
 
 
 def _identity(view: View, column: ColumnDesc) -> dict[str, Any]:
-    """What is said of GENERATED … AS IDENTITY."""
+    """Return the fields that describe GENERATED … AS IDENTITY."""
     sequence = view.catalog.by_id(column.sequence_id) if column.identity else None
     if not isinstance(sequence, SequenceDesc):
         return {}

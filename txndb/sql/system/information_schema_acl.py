@@ -1,4 +1,4 @@
-"""Rights in information_schema: its relations about them, and that it shows a role only what that has a right on."""
+"""The privilege relations of information_schema, and the filter that shows a role only the objects it may access."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _place(
 
 
 def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool) -> Iterator[dict[str, str]]:
-    """What the current user has given or was given; with `to_public`, also what everybody was."""
+    """Yield the grants by or to the current user and, with `to_public`, the grants to PUBLIC."""
     may = view.info.acl_checker(view.catalog)
     for item in acl:
         public = item.grantee_id == PUBLIC
@@ -147,6 +147,6 @@ def _is_shown(view: View, may: AclChecker, row: Row) -> bool:
 
 
 def accessible(make: Maker, view: View) -> Iterable[Row]:
-    """Those of a maker's rows that are about something that the current user owns, or has any right on."""
+    """Return the rows of `make` about objects that the current user owns or has any privilege on."""
     may = view.info.acl_checker(view.catalog)
     return make(view) if may.superuser else [row for row in make(view) if _is_shown(view, may, row)]

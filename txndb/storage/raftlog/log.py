@@ -52,7 +52,7 @@ from txndb.storage.raftlog.format import (
     unpack_flush_header,
     unpack_segment_header,
 )
-from txndb.storage.raftlog.replica import Queue, ReplicaLog
+from txndb.storage.raftlog.replica import RecordQueue, ReplicaLog
 
 RESERVE_NAME: Final = "reserve"
 FLOOR_CHECK_FLUSHES: Final = 64
@@ -157,7 +157,7 @@ class RaftLog:
         self._rand_bytes = rand_bytes
         self._options = options
         self._failure = ""
-        self._queue = Queue()
+        self._queue = RecordQueue()
         self._replicas: dict[int, ReplicaLog] = {}
         self._tombstones: dict[int, int] = {}
         self._tombstone_segments: dict[int, int] = {}
@@ -169,7 +169,7 @@ class RaftLog:
         """The position before which everything is known to be synced."""
         self._in_flight: PendingFlush | None = None
         self._unattested_records = False
-        self._doomed: list[str] = []
+        self._obsolete_files: list[str] = []
         """Files that nothing needs once the next flush is durable."""
         self._floor_wanted = 0
         self._floor_after = 0
@@ -231,7 +231,7 @@ class RaftLog:
         pending = self._seal_flush(segment, opening, body, count)
         pending.run()
         self.end_flush(pending)
-        self._doomed = [segment_name(n) for n in numbers if n not in self._segments]
+        self._obsolete_files = [segment_name(n) for n in numbers if n not in self._segments]
         if RESERVE_NAME in self.disk.list():
             self._has_reserve = True
         self.refill_reserve()
@@ -266,7 +266,7 @@ class RaftLog:
         """The range's highest dead replica id, 0 = none."""
         return self._tombstones.get(range_id, 0)
 
-    def bury(self, range_id: int, replica_id: int) -> None:
+    def add_tombstone(self, range_id: int, replica_id: int) -> None:
         """Queue a tombstone for the range's replicas with this id or a lower one, and forget their records. To remove a
         replica, flush the tombstone first and then delete its data; `reconcile` finishes the job after a crash."""
         if replica_id <= self._tombstones.get(range_id, 0):
@@ -345,8 +345,8 @@ class RaftLog:
         data = b"".join((opening, header, body))
         pending = PendingFlush(self, number, segment, segment.end - len(opening), data)
         pending.chain, pending.count = chain, count
-        pending.unlink = [segment_name(n) for n in self._segments if n < self.floor] + self._doomed
-        self._doomed = []
+        pending.unlink = [segment_name(n) for n in self._segments if n < self.floor] + self._obsolete_files
+        self._obsolete_files = []
         self._in_flight = pending
         return pending
 

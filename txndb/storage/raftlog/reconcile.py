@@ -43,14 +43,14 @@ class CompleteReset(msgspec.Struct, frozen=True, tag=True):
 
 
 class SetTruncation(msgspec.Struct, frozen=True, tag=True):
-    """The engine created the replica, the log does not know where its log begins. `bury` is a lower replica id of the
-    range that the log still knows, 0 = none."""
+    """The engine created the replica, the log does not know where its log begins. `tombstone_id` is a lower replica id
+    of the range that the log still knows, 0 = none."""
 
     range_id: int
     replica_id: int
     index: int
     term: int
-    bury: int
+    tombstone_id: int
 
 
 class RaiseCommit(msgspec.Struct, frozen=True, tag=True):
@@ -131,8 +131,8 @@ def apply_actions(log: RaftLog, actions: list[Action]) -> None:
                 replica.reset(action.index, action.term)
             _raise_commit(replica, action.index)
         elif isinstance(action, SetTruncation):
-            if action.bury:
-                log.bury(action.range_id, action.bury)
+            if action.tombstone_id:
+                log.add_tombstone(action.range_id, action.tombstone_id)
             replica = log.replica(action.range_id, action.replica_id)
             replica.reset(action.index, action.term)
             _raise_commit(replica, action.index)

@@ -76,7 +76,7 @@ class Replay:
         at = segment << 32 | offset
         for position, length, kind, range_id, replica_id, index, term in records(body, count):
             if kind == TOMBSTONE:
-                self._bury(range_id, replica_id, segment)
+                self._add_tombstone(range_id, replica_id, segment)
                 continue
             if replica_id <= self.tombstones.get(range_id, 0):
                 continue
@@ -95,7 +95,7 @@ class Replay:
             else:
                 raise CorruptionError(f"the raft log holds a record of the unknown type {kind}")
 
-    def _bury(self, range_id: int, replica_id: int, segment: int) -> None:
+    def _add_tombstone(self, range_id: int, replica_id: int, segment: int) -> None:
         if replica_id < self.tombstones.get(range_id, 0):
             return
         self.tombstones[range_id] = replica_id

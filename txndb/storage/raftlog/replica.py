@@ -43,11 +43,11 @@ class Owner(Protocol):
     def read_entry(self, at: int, spot: int, index: int, term: int) -> Entry:
         """The verified durable entry at a place; `CorruptionError` when the bytes are not what was written."""
 
-    def bury(self, range_id: int, replica_id: int) -> None:
+    def add_tombstone(self, range_id: int, replica_id: int) -> None:
         """Queue a tombstone."""
 
 
-class Queue:
+class RecordQueue:
     """Encoded records waiting for the next flush."""
 
     __slots__ = ("bytes", "count", "dirty", "parts")
@@ -69,7 +69,7 @@ class Queue:
 class ReplicaLog:
     """The log and hard state of one replica of one range. Made by `RaftLog.replica`."""
 
-    def __init__(self, range_id: int, replica_id: int, queue: Queue, owner: Owner) -> None:
+    def __init__(self, range_id: int, replica_id: int, queue: RecordQueue, owner: Owner) -> None:
         self.range_id = range_id
         self.replica_id = replica_id
         self.term_number = 0
@@ -255,7 +255,7 @@ class ReplicaLog:
 
     def tombstone(self, replica_id: int) -> None:
         """Queue the end of all replicas of the range with this id or a lower one."""
-        self._owner.bury(self.range_id, replica_id)
+        self._owner.add_tombstone(self.range_id, replica_id)
 
     # ---- for RaftLog
 

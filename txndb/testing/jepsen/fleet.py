@@ -42,7 +42,7 @@ _DELIBERATE_EXITS: Final = (StoreError, DiskFullError, UnavailableError)
 READY_TIMEOUT_S: Final = 45.0
 
 
-class State(enum.Enum):
+class NodeState(enum.Enum):
     """The state of a node; the module's docstring explains the values."""
 
     UP = "up"
@@ -59,7 +59,7 @@ class FleetNode:
     number: int
     process: LocalNode
     advertised: str
-    state: State = State.DOWN
+    state: NodeState = NodeState.DOWN
     disk: SmallDisk | None = None
     clock: Path | None = None
     excuse: str = ""
@@ -119,7 +119,7 @@ class Fleet:
     def restart(self, numbers: Sequence[int]) -> bool:
         """Start nodes that are down, all at once, because alone each may find no quorum. Return whether all of them
         serve. A node that exits during its start is only noted."""
-        down = [self._members[n] for n in numbers if self._members[n].state is State.DOWN]
+        down = [self._members[n] for n in numbers if self._members[n].state is NodeState.DOWN]
         for member in down:
             self._spawn(member)
         for member in down:
@@ -128,33 +128,33 @@ class Fleet:
             except StoreError as error:
                 self._note(f"node {member.number} did not come up: {error}")
                 member.process.kill()
-                member.state = State.DOWN
-        return all(self._members[n].state is State.UP for n in numbers)
+                member.state = NodeState.DOWN
+        return all(self._members[n].state is NodeState.UP for n in numbers)
 
     def kill(self, number: int) -> None:
         """Kill a node with SIGKILL."""
         member = self._members[number]
-        self._disturb(member, State.DOWN)
+        self._disturb(member, NodeState.DOWN)
         member.process.kill()
 
     def stop(self, number: int, *, forever: bool = False) -> int:
         """Stop a node with SIGTERM and return its exit code. With `forever` it is never restarted."""
         member = self._members[number]
-        self._disturb(member, State.GONE if forever else State.DOWN)
+        self._disturb(member, NodeState.GONE if forever else NodeState.DOWN)
         return member.process.stop()
 
     def pause(self, number: int) -> None:
         """Pause a node with SIGSTOP."""
         member = self._members[number]
-        self._disturb(member, State.PAUSED)
+        self._disturb(member, NodeState.PAUSED)
         self._signal(member, signal.SIGSTOP)
 
     def resume(self, number: int) -> None:
         """Resume a node with SIGCONT."""
         member = self._members[number]
-        if member.state is State.PAUSED:
+        if member.state is NodeState.PAUSED:
             self._signal(member, signal.SIGCONT)
-            self._end_disturbance(member, State.UP)
+            self._end_disturbance(member, NodeState.UP)
 
     def skew(self, number: int, offset_us: int) -> None:
         """Offset a node's wall clock. This needs a setup with `faked_clocks`."""
@@ -183,16 +183,16 @@ class Fleet:
     def restart_down_nodes(self) -> bool:
         """Start every node that is down or has exited, and return whether all that should serve do so."""
         self.detect_exits()
-        return self.restart([n for n in self.numbers() if self.state(n) is not State.PAUSED])
+        return self.restart([n for n in self.numbers() if self.state(n) is not NodeState.PAUSED])
 
     def detect_exits(self) -> None:
         """Mark nodes that exited by themselves as down, and record a problem if that was not allowed."""
         for member in self._members.values():
-            if member.state is State.UP and not member.process.is_running:
+            if member.state is NodeState.UP and not member.process.is_running:
                 process = member.process.process
                 code = process.returncode if process is not None else None
                 member.process.kill()  # only its pipes are left
-                self._disturb(member, State.DOWN)
+                self._disturb(member, NodeState.DOWN)
                 text = f"node {member.number} ended itself ({code}): {member.process.last_log_line()[:300]}"
                 self._note(text)
                 if not member.excuse:
@@ -230,23 +230,23 @@ class Fleet:
 
     # --- inspection
 
-    def numbers(self, *states: State) -> list[int]:
+    def numbers(self, *states: NodeState) -> list[int]:
         """The nodes in these states; all that are not gone if none is named."""
-        wanted = states or tuple(state for state in State if state is not State.GONE)
+        wanted = states or tuple(state for state in NodeState if state is not NodeState.GONE)
         return [member.number for member in self._members.values() if member.state in wanted]
 
-    def state(self, number: int) -> State:
+    def state(self, number: int) -> NodeState:
         return self._members[number].state
 
     def running(self) -> list[LocalNode]:
         """The processes that serve."""
-        return [member.process for member in self._members.values() if member.state is State.UP]
+        return [member.process for member in self._members.values() if member.state is NodeState.UP]
 
     def leaders(self) -> list[int]:
         """Return the nodes that report holding leases, the one with the most first."""
         counts: dict[int, int] = {}
         for member in self._members.values():
-            if member.state is State.UP:
+            if member.state is NodeState.UP:
                 counts[member.number] = self._leases(member)
         return sorted((n for n, count in counts.items() if count), key=lambda n: (-counts[n], n))
 
@@ -258,7 +258,7 @@ class Fleet:
         """Number, host and port of every node that has served and is meant to serve again."""
         found = []
         for member in self._members.values():
-            if member.state is not State.GONE and member.process.ready is not None:
+            if member.state is not NodeState.GONE and member.process.ready is not None:
                 host, _, port = member.process.ready.sql.rpartition(":")
                 found.append((member.number, host, int(port)))
         return found
@@ -303,14 +303,14 @@ class Fleet:
         ]
         if self._closed:
             raise StoreError("the run is over")
-        member.state = State.STARTING
+        member.state = NodeState.STARTING
         member.process.spawn(others)
 
     def _must_be_ready(self, member: FleetNode) -> None:
         member.process.wait_ready(READY_TIMEOUT_S)
-        self._end_disturbance(member, State.UP)
+        self._end_disturbance(member, NodeState.UP)
 
-    def _disturb(self, member: FleetNode, state: State) -> None:
+    def _disturb(self, member: FleetNode, state: NodeState) -> None:
         """Begin a disturbance. If the process exited at an unknown time, count from the end of the last one."""
         member.state = state
         ends = [to_s for _, to_s in member.disturbances]
@@ -318,7 +318,7 @@ class Fleet:
             from_s = time.monotonic() if member.process.is_running else max(ends, default=0.0)
             member.disturbances.append((from_s, 0.0))
 
-    def _end_disturbance(self, member: FleetNode, state: State) -> None:
+    def _end_disturbance(self, member: FleetNode, state: NodeState) -> None:
         member.state = state
         if member.disturbances and not member.disturbances[-1][1]:
             member.disturbances[-1] = (member.disturbances[-1][0], time.monotonic())

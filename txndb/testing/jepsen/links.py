@@ -21,7 +21,7 @@ PROXY: Final = "proxy"
 NETNS: Final = "netns"
 
 
-class Place(msgspec.Struct, frozen=True):
+class NodeNetwork(msgspec.Struct, frozen=True):
     """A node's network setup: its listeners, its advertised address, and extra options and a prefix for its command."""
 
     rpc: str
@@ -40,7 +40,7 @@ class Links(Protocol):
     can_delay: bool
     can_lose: bool
 
-    def place(self, node: int) -> Place:
+    def place(self, node: int) -> NodeNetwork:
         """Allocate the network setup of a node that does not run yet."""
 
     def block(self, links: Iterable[Link]) -> None:
@@ -72,10 +72,10 @@ class ProxyLinks:
     def __init__(self, pids: Callable[[], dict[int, int]]) -> None:
         self._proxy = FaultProxy(pids)
 
-    def place(self, node: int) -> Place:
+    def place(self, node: int) -> NodeNetwork:
         port = free_port()
         proxy_port = self._proxy.listen_for_peers(node, (HOST, port))
-        return Place(rpc=f"{HOST}:{port}", advertise=f"{HOST}:{proxy_port}")
+        return NodeNetwork(rpc=f"{HOST}:{port}", advertise=f"{HOST}:{proxy_port}")
 
     def block(self, links: Iterable[Link]) -> None:
         self._proxy.block(links)

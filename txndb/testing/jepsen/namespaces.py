@@ -27,7 +27,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from txndb.testing.jepsen.links import NETNS, Place
+from txndb.testing.jepsen.links import NETNS, NodeNetwork
 from txndb.testing.proxy import Link
 
 PREFIX: Final = "txnjep"
@@ -193,11 +193,11 @@ class NamespaceLinks:
         run(["ip", "addr", "add", f"{self._net}.{_ROOT_HOST}/24", "dev", port])
         run(["ip", "link", "set", port, "up"])
 
-    def place(self, node: int) -> Place:
+    def place(self, node: int) -> NodeNetwork:
         with self._lock:
             return self._place(node)
 
-    def _place(self, node: int) -> Place:
+    def _place(self, node: int) -> NodeNetwork:
         name = self._name(node)
         run(["ip", "netns", "add", name])
         self._in(
@@ -210,7 +210,7 @@ class NamespaceLinks:
         run(["ip", "netns", "exec", name, "nft", "-f", "-"], _TABLE)
         self._nodes.append(node)
         own = self._address(node)
-        return Place(
+        return NodeNetwork(
             rpc=f"{own}:{_RPC_PORT}",
             advertise=f"{own}:{_RPC_PORT}",
             sql=f"{own}:{_SQL_PORT}",

@@ -21,7 +21,7 @@ from typing import Final, TextIO
 
 import msgspec
 
-from txndb.testing.jepsen.fleet import Fleet, State
+from txndb.testing.jepsen.fleet import Fleet, NodeState
 from txndb.testing.jepsen.links import halves
 from txndb.testing.proxy import Link
 
@@ -116,7 +116,7 @@ class FaultContext:
 
     def victims(self, count: int) -> list[int]:
         """Choose serving nodes at random. Half of the time, the node with the most leases comes first."""
-        serving = self.fleet.numbers(State.UP)
+        serving = self.fleet.numbers(NodeState.UP)
         chosen = self.rng.sample(serving, min(count, len(serving)))
         if chosen and self.rng.random() < 0.5:
             leaders = [n for n in self.fleet.leaders() if n in serving]
@@ -127,8 +127,8 @@ class FaultContext:
     def victim_count(self) -> int:
         """Choose how many nodes a fault hits: mostly one, sometimes two, rarely all."""
         draw = self.rng.random()
-        everybody = len(self.fleet.numbers())
-        return 1 if draw < 0.65 or everybody < 3 else 2 if draw < 0.92 else everybody
+        node_count = len(self.fleet.numbers())
+        return 1 if draw < 0.65 or node_count < 3 else 2 if draw < 0.92 else node_count
 
     @contextmanager
     def fault(self, kind: str, what: str) -> Iterator[None]:
@@ -179,7 +179,7 @@ def pause(context: FaultContext) -> None:
 
 def disk_full(context: FaultContext) -> None:
     """Fill a node's disk for a while."""
-    small = sorted(context.fleet.setup.small_disks & set(context.fleet.numbers(State.UP)))
+    small = sorted(context.fleet.setup.small_disks & set(context.fleet.numbers(NodeState.UP)))
     if not small:
         return
     node = context.rng.choice(small)
@@ -189,7 +189,7 @@ def disk_full(context: FaultContext) -> None:
         context.fleet.release_disk(node)
         context.fleet.detect_exits()
         context.fleet.restart([node])
-    if context.fleet.state(node) is State.UP:
+    if context.fleet.state(node) is NodeState.UP:
         context.fleet.excuse(node, "")
 
 
@@ -200,7 +200,7 @@ def membership(context: FaultContext) -> None:
         with context.fault("membership", "a node joins"):
             number = context.fleet.add()
         context.journal.note(f"node {number} has joined: {context.fleet.state(number).value}")
-    elif not context.ended_for_good and len(context.fleet.numbers(State.UP)) >= 4:
+    elif not context.ended_for_good and len(context.fleet.numbers(NodeState.UP)) >= 4:
         context.ended_for_good = True
         small = context.fleet.setup.small_disks
         node = next((n for n in context.victims(9) if n not in small), 0)

@@ -17,7 +17,7 @@ from txndb.testing.jepsen.links import NETNS, PROXY
 from txndb.testing.jepsen.run import Round
 
 
-class Kind(msgspec.Struct, frozen=True):
+class RoundKind(msgspec.Struct, frozen=True):
     """A kind of round: its network implementation and its nemeses."""
 
     links: str
@@ -38,7 +38,7 @@ def unavailable(nemeses: Sequence[str]) -> dict[str, str]:
     return missing
 
 
-def kinds_of(nemeses: Sequence[str], has_namespaces: bool, has_netem: bool) -> list[Kind]:
+def kinds_of(nemeses: Sequence[str], has_namespaces: bool, has_netem: bool) -> list[RoundKind]:
     """Return the kinds of round that cover these nemeses. Without nemeses, return one kind without faults."""
     inside = tuple(n for n in nemeses if n != "delay" or has_netem)
     through = tuple(n for n in nemeses if n != "loss")
@@ -46,15 +46,15 @@ def kinds_of(nemeses: Sequence[str], has_namespaces: bool, has_netem: bool) -> l
     strict_through = tuple(n for n in through if n != "clock-beyond")
     kinds = []
     if has_namespaces and strict_inside:
-        kinds.append(Kind(NETNS, strict_inside))
+        kinds.append(RoundKind(NETNS, strict_inside))
     if strict_through and (not has_namespaces or set(strict_through) - set(strict_inside)):
-        kinds.append(Kind(PROXY, strict_through))
+        kinds.append(RoundKind(PROXY, strict_through))
     if "clock-beyond" in nemeses:
-        beyond = Kind(NETNS, inside) if has_namespaces else Kind(PROXY, through)
+        beyond = RoundKind(NETNS, inside) if has_namespaces else RoundKind(PROXY, through)
         kinds.append(
             msgspec.structs.replace(beyond, nemesis=tuple(n for n in beyond.nemesis if n != "clock"))
         )
-    return kinds or [Kind(NETNS if has_namespaces else PROXY, ())]
+    return kinds or [RoundKind(NETNS if has_namespaces else PROXY, ())]
 
 
 def plan_rounds(

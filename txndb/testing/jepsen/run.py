@@ -35,7 +35,7 @@ from txndb.limits import STATEMENT_TIMEOUT_US
 from txndb.sim.seeds import derive
 from txndb.testing.jepsen import disk, namespaces
 from txndb.testing.jepsen.client import UnknownOutcome, WireClient
-from txndb.testing.jepsen.fleet import Fleet, Setup, State, tracebacks
+from txndb.testing.jepsen.fleet import Fleet, NodeState, Setup, tracebacks
 from txndb.testing.jepsen.links import NETNS, Links, ProxyLinks
 from txndb.testing.jepsen.nemesis import Journal, Nemesis
 from txndb.testing.jepsen.plot import draw
@@ -200,7 +200,7 @@ class Runner:
         limit_s = time.monotonic() + PROGRESS_S
         while not await asyncio.to_thread(fleet.restart_down_nodes):
             if time.monotonic() > limit_s:
-                down = fleet.numbers(State.DOWN, State.STARTING)
+                down = fleet.numbers(NodeState.DOWN, NodeState.STARTING)
                 self.violations.append(f"nodes {down} did not come up within {PROGRESS_S:g} s after healing")
                 return
             await asyncio.sleep(0.5)

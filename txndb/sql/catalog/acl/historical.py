@@ -38,7 +38,7 @@ _DEFINING: Final = ("owner_id", "options", "security", "settings")
 
 
 def with_privileges_of(today: Catalog, past: Catalog) -> Catalog:
-    kept: Any = past.derived.get("rights of today")
+    kept: Any = past.derived.get("current privileges")
     if kept is None or kept[0] != today.version:
         closed = _closed(past, today)
         found = {
@@ -48,7 +48,7 @@ def with_privileges_of(today: Catalog, past: Catalog) -> Catalog:
         }
         found |= {role.id: role for role in today.roles()}
         made = None if found == past.descriptors else Catalog(past.version, found.values())
-        kept = past.derived["rights of today"] = today.version, made
+        kept = past.derived["current privileges"] = today.version, made
     return kept[1] or past
 
 

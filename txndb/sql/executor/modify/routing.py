@@ -123,4 +123,4 @@ def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
     detail = f"Partition key of the failing row contains ({names}) = ({values})."
     return sql_error(
         "23514", f'no partition of relation "{table.name}" found for row', detail=detail, table=table.name
-    ).showing(table, [column.position for column in table.columns if not column.hidden])
+    ).restrict_detail_to(table, [column.position for column in table.columns if not column.hidden])

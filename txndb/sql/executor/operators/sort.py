@@ -91,13 +91,13 @@ class Order:
                 parts += (1, Reversed(value) if descending else value)
         return parts
 
-    def before(self, keys: Keys, border: Any, low: int, high: int) -> int:
+    def before(self, keys: Keys, pivot: Any, low: int, high: int) -> int:
         """Return the index of the first row that is not less than the pivot."""
-        return bisect_left(range(high), border, low, high, key=lambda at: self.whole(keys, at))
+        return bisect_left(range(high), pivot, low, high, key=lambda at: self.whole(keys, at))
 
-    def upto(self, keys: Keys, border: Any, low: int, high: int) -> int:
+    def upto(self, keys: Keys, pivot: Any, low: int, high: int) -> int:
         """Return the index of the first row that is greater than the pivot."""
-        return bisect_right(range(high), border, low, high, key=lambda at: self.whole(keys, at))
+        return bisect_right(range(high), pivot, low, high, key=lambda at: self.whole(keys, at))
 
 
 INPUT_ORDER: Final = Order([(False, False)])
@@ -137,18 +137,18 @@ async def _shares(
     count = len(places)
     looked_at = [values[places[i * SAMPLE_STRIDE % count]] for i in range(SAMPLES * (count // SHARE_ROWS))]
     sample = sorted([value for value in looked_at if value is not None])[SAMPLES // 2 :: SAMPLES]
-    borders = sample[:1] + [value for before, value in pairwise(sample) if before < value]
-    shares: list[list[int]] = [[] for _ in range(2 * len(borders) + 1)]
+    pivots = sample[:1] + [value for before, value in pairwise(sample) if before < value]
+    shares: list[list[int]] = [[] for _ in range(2 * len(pivots) + 1)]
     nulls: list[int] = []
-    border = [*borders, None].__getitem__
+    pivot = [*pivots, None].__getitem__
     for at in range(0, count, SHARE_ROWS):
         for place in places[at : at + SHARE_ROWS]:
             value = values[place]
             if value is None:
                 nulls.append(place)
             else:
-                number = bisect_left(borders, value)
-                shares[2 * number + (border(number) == value)].append(place)
+                number = bisect_left(pivots, value)
+                shares[2 * number + (pivot(number) == value)].append(place)
         await asyncio.sleep(0)
     divided = [(share, number % 2 == 1) for number, share in enumerate(shares)]
     descending, nulls_first = way
@@ -196,11 +196,11 @@ async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Row
             await asyncio.sleep(0)
             continue
         window = max(64, MERGED_AT_ONCE // len(runs))
-        border = min([order.whole(run.keys, min(run.at + window, len(run.rows)) - 1) for run in runs])
+        pivot = min([order.whole(run.keys, min(run.at + window, len(run.rows)) - 1) for run in runs])
         keys: Keys = [[] for _ in order.passes]
         rows: Rows = []
         for run in runs:
-            end = order.before(run.keys, border, run.at, len(run.rows))
+            end = order.before(run.keys, pivot, run.at, len(run.rows))
             for taken, given in zip(keys, run.keys, strict=True):
                 taken += given[run.at : end]
             rows += run.rows[run.at : end]
@@ -209,15 +209,15 @@ async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Row
             places = order.arrange(keys, len(rows))
             yield [[values[i] for i in places] for values in keys], [rows[i] for i in places]
             await asyncio.sleep(0)
-        async for piece in _equal(runs, border, order):
+        async for piece in _equal(runs, pivot, order):
             yield piece
 
 
-async def _equal(runs: list[Run], border: Any, order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
+async def _equal(runs: list[Run], pivot: Any, order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
     """Yield the rows that equal the pivot, run by run."""
     for run in runs:
         while await run.fill():
-            end = order.upto(run.keys, border, run.at, len(run.rows))
+            end = order.upto(run.keys, pivot, run.at, len(run.rows))
             end = min(end, run.at + MERGED_AT_ONCE)
             if end == run.at:
                 break
