@@ -12,7 +12,7 @@ FOLLOWER, BOUNDED = NEW.format("follower_read_timestamp()"), NEW.format("with_ma
 
 @pytest.fixture(autouse=True)
 def versions_stay(monkeypatch):
-    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.Collector._versions", lambda *_: None)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
 
 
 def test_a_follower_answers_alone_once_a_read_has_woken_its_range():

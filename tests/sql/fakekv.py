@@ -77,9 +77,9 @@ class FakeKV:
         return self.compile_program(program)
 
 
-def digest(digester: ScanReducer, values: list[bytes]) -> list[KeyValue]:
+def reduce_page(reducer: ScanReducer, values: list[bytes]) -> list[KeyValue]:
     """One page's answer."""
-    take, answer = digester.start()
+    take, answer = reducer.start()
     for first in range(0, len(values), 100):
         take(join_rows(values[first : first + 100]))
     return [(b"", answer())]
@@ -123,7 +123,7 @@ class FakeSnapshot:
             ]
             values = [value for value in found if value is not None]
             for first in range(0, len(values), BATCH):
-                yield digest(test, values[first : first + BATCH])
+                yield reduce_page(test, values[first : first + BATCH])
             return
         batch: list[KeyValue] = []
         count = 0
@@ -200,7 +200,7 @@ class FakeTxn:
             found = [self.kv.read(key, self._start) for key in keys]
             values = [value for value in found if value is not None]
             for first in range(0, len(values), BATCH):
-                yield digest(test, values[first : first + BATCH])
+                yield reduce_page(test, values[first : first + BATCH])
             return
         keys.update((k, None) for k in self.writes.irange(start, end, inclusive=(True, False)))
         batch: list[KeyValue] = []

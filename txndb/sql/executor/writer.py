@@ -405,7 +405,7 @@ async def replace_rows(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> Non
 def _replace(
     codec: TableCodec, before: Row, after: Row, moved: bool, deletes: list[bytes], puts: list[Write]
 ) -> None:
-    """Return the writes for the change of one row."""
+    """Append the writes for the change of one row to `deletes` and `puts`."""
     if moved:
         deletes.append(codec.key_of(before))
     puts.append((codec.key_of(after), codec.encode(after)))
