@@ -253,7 +253,7 @@ class FakeTxn:
         self._check_lost()
         self.locked.update((key, Lock.EXCLUSIVE) for key in keys)
 
-    async def own(self, start: bytes, end: bytes) -> bool:
+    async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         return False
 
     async def ingest(self, writes: Sequence[KeyValue]) -> None:

@@ -51,7 +51,7 @@ class ActivityCollector:
     async def survey(self) -> ClusterActivity:
         """Return the sessions and locks of all nodes."""
         parts = await self._ask_all(ClusterActivity)
-        whole = self._own()
+        whole = self._local_activity()
         for part in parts:
             whole.sessions += part.sessions
             whole.locks += part.locks
@@ -83,10 +83,10 @@ class ActivityCollector:
         if (question.cluster_id, question.to) != (self._node.identity.cluster_id, self._node.node):
             raise UnavailableError("another node is here now")
         if question.process_id is None:
-            return _encode(self._own())
+            return _encode(self._local_activity())
         return _encode(self._sessions.signal_here(question.process_id, terminate=question.terminate))
 
-    def _own(self) -> ClusterActivity:
+    def _local_activity(self) -> ClusterActivity:
         holders = [replica.leaseholder for replica in self._node.store.leaders()]
         locks = [lock for holder in holders if holder is not None for lock in _locks_of(holder.locks)]
         return ClusterActivity(self._sessions.states(), locks)

@@ -169,7 +169,7 @@ class Txn(ReadView, Protocol):
     async def lock_span(self, start: bytes, end: bytes) -> None:
         """Lock [start, end) EXCLUSIVE without reading it; from cluster version 2 on."""
 
-    async def own(self, start: bytes, end: bytes) -> bool:
+    async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in [start, end) with `ingest`. Returns False if some members do not support that."""
 
     async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:

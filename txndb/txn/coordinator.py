@@ -625,7 +625,7 @@ class Transaction(Reads):
             self.newest_locked = version
             self.follow(version)
 
-    async def own(self, start: bytes, end: bytes) -> bool:
+    async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in a span with `ingest`. Members of version 2 want all of it locked."""
         if self._gateway.version_in_use == Since.INGEST:
             await self.lock_span(start, end)

@@ -21,7 +21,7 @@ async def run_routine(
 ) -> Result:
     """Run the routine in `block`, or in a transaction of its own that is retried until anything commits (rule K6)."""
     if block is not None:
-        await session.runner.settle(block)
+        await session.runner.materialize(block)
         return await _run(session, node, source, params, block, may_commit=False)
     transactions, call_stack = session.transactions, cast(Routines, session.env.routines).call_stack
     commits, notice_count, age = call_stack.commits, len(session.notices), None

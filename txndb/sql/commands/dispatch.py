@@ -75,7 +75,7 @@ class UtilityStatements:
         if block is not None and (what := runs_alone(node)):
             raise sql_error("25001", f"{what} cannot run inside a transaction block")
         if writing and block is not None:
-            await session.runner.settle(block)
+            await session.runner.materialize(block)
         try:
             if handler in _OPEN_TO_ALL_ROLES and not splits(node):
                 work = handler(session, node, source, params, block)

@@ -105,7 +105,7 @@ class IndexWriter:
             self.owned = True
             for index in self._indexes:
                 start = index_prefix(*index)
-                self.owned = self.owned and await self.txn.own(start, prefix_end(start))
+                self.owned = self.owned and await self.txn.prepare_ingest(start, prefix_end(start))
         pending, self.pending, self.pending_bytes = self.pending, [], 0
         if self.owned:
             await self._written()

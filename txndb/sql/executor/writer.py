@@ -117,7 +117,7 @@ class Constraints:
                     schema="public",
                     table=table,
                     constraint=name,
-                ).restrict_detail_to(self.codec.table, self._shown())
+                ).restrict_detail_to(self.codec.table, self._visible_positions())
 
     def _null(self, row: Row, name: str) -> SqlError:
         table = self.codec.table.name
@@ -128,9 +128,9 @@ class Constraints:
             schema="public",
             table=table,
             column=name,
-        ).restrict_detail_to(self.codec.table, self._shown())
+        ).restrict_detail_to(self.codec.table, self._visible_positions())
 
-    def _shown(self) -> list[int]:
+    def _visible_positions(self) -> list[int]:
         return [column.position for column in self.codec.table.columns if not column.hidden]
 
     def _failing(self, row: Row) -> str:

@@ -196,7 +196,7 @@ class CallStack:
         before = self.catalog()
         result = wait(session.utilities.run(session, node, source, values, self.block))
         if isinstance(node, ast.DeclareCursor):
-            wait(session.queries.cursors[node.name].settle())
+            wait(session.queries.cursors[node.name].materialize())
         if self.block.own_ddl and (after := self.catalog()).descriptors is not before.descriptors:
             self._check_not_in_use(before, after, result.tag)
             self.share_catalog()

@@ -37,7 +37,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
         name = frame.values[step.slot] = f"<unnamed portal {call_stack.cursors_named}>"
     columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
     opened[name] = Cursor(call_stack.block, _single_batch(rows), columns, scroll=step.scroll)
-    wait(opened[name].settle())
+    wait(opened[name].materialize())
 
 
 def _name(frame: Activation, slot: int) -> str | None:

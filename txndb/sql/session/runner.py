@@ -106,7 +106,7 @@ class QueryRunner:
                 block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
         columns, source.plan = check_described_columns(found, source), found.plan
         if not found.read_only and (self._queries.cursors or self._queries.portals):
-            await self.settle(block)
+            await self.materialize(block)
         x = self._context.exec_context(block, catalog, ())
         x.params = found.parameters(self._values(found, source, params))
         if in_pieces and found.may_be_long:
@@ -217,7 +217,7 @@ class QueryRunner:
         if found.locks and block is self._transactions.current:
             block.write_txn("SELECT FOR UPDATE")
         if found.plan.as_of is not None or found.plan.may_write:
-            portal.done = True  # otherwise `settle` would start it
+            portal.done = True  # otherwise `materialize` would start it
             portal.hold(await self.run(block, source, portal.params))
         else:
             self._begin(portal, block, catalog, found)
@@ -240,17 +240,17 @@ class QueryRunner:
         if found.locks:
             block.write_txn("DECLARE CURSOR … FOR UPDATE")
         if found.plan.may_write:
-            await self.settle(block)
+            await self.materialize(block)
         x = self._context.exec_context(block, catalog, ())
         x.params = found.parameters(self._values(found, inner, params))
         made = Cursor(
             block, found.stream(x), columns_of(found) or (), scroll=bool(node.scroll), hold=node.hold
         )
         if found.plan.may_write:  # a query that writes always runs to completion
-            await made.settle()
+            await made.materialize()
         return made
 
-    async def settle(self, block: Block) -> None:
+    async def materialize(self, block: Block) -> None:
         """Materialize portals and cursors before `block` writes, so that they do not see the write. Queries that were
         bound but not yet run start here, except those that write or lock, which wait for Execute."""
         if block is self._transactions.current:
@@ -260,7 +260,7 @@ class QueryRunner:
                     catalog, found = await self._planner.planned(source, block)
                     if found.read_only and found.plan.as_of is None:
                         self._begin(portal, block, catalog, found)
-        await self._queries.settle(block)
+        await self._queries.materialize(block)
 
 
 def query_of_cursor(node: ast.DeclareCursor, source: Source) -> Source:

@@ -155,12 +155,12 @@ class Transactions:
 
     async def _last(self, block: Block) -> None:
         """Run the pre-commit steps: deferred constraints and the ON COMMIT actions of temporary tables."""
-        await self._settle(block)
+        await self._run_deferred(block)
         if self.before_commit is not None:
             await self.before_commit(block)
-            await self._settle(block)
+            await self._run_deferred(block)
 
-    async def _settle(self, block: Block) -> None:
+    async def _run_deferred(self, block: Block) -> None:
         while block.deferred.waiting:  # a trigger may queue more
             await run_deferred_checks(self.context.exec_context(block, await block.current_catalog(), ()))
 

@@ -63,7 +63,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
     if node.where is not None:
         raise FeatureNotSupportedError("COPY FROM … WHERE is not supported", position=node.pos)
     assert node.table is not None
-    own = block is None
+    owns_block = block is None
     used = block if block is not None else session.transactions.open_copy(read_only=False)
     try:
         used.write_txn("COPY FROM")
@@ -101,9 +101,9 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         else:
             reader = RowReader(layout, names, column_types, session.env)
         batch = RowBuffer(table.name, binary=layout.binary)
-        return Result("COPY", copy=CopyFrom(session, used, own, found, reader, batch, len(names)))
+        return Result("COPY", copy=CopyFrom(session, used, owns_block, found, reader, batch, len(names)))
     except BaseException:
-        if own:
+        if owns_block:
             await used.rollback()
         raise
 
@@ -125,7 +125,7 @@ class CopyFrom:
         self,
         session: Session,
         block: Block,
-        own: bool,
+        owns_block: bool,
         found: Executable,
         reader: RowReader | BinaryReader,
         batch: RowBuffer,
@@ -134,7 +134,7 @@ class CopyFrom:
         self.session = session
         self.since_s = asyncio.get_running_loop().time()
         self.block = block
-        self.own = own
+        self.owns_block = owns_block
         self.then: Callable[[], Awaitable[None]] | None = None
         self.reader = reader
         self.batch = batch
@@ -171,7 +171,7 @@ class CopyFrom:
             await self.session.guard.run(work, self.since_s)
         except BaseException:
             self._stop_sending()
-            if self.own:
+            if self.owns_block:
                 await self.block.rollback()  # after a cancel or timeout, no other code rolls it back
             raise
 
@@ -234,7 +234,7 @@ class CopyFrom:
             await run_after_checks(self.x)
         except TxndbError as error:
             raise await self._fail(error) from None
-        if self.own:
+        if self.owns_block:
             await self.session.transactions.commit(self.block)
         elif self.then is not None:
             await self.then()
@@ -249,7 +249,7 @@ class CopyFrom:
 
     async def _fail(self, error: TxndbError) -> TxndbError:
         self._stop_sending()
-        if self.own:
+        if self.owns_block:
             try:
                 found = await self.block.error_to_report(error)
             finally:
@@ -322,13 +322,15 @@ async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Res
 class CopyTo:
     """A running COPY TO STDOUT, over which the caller iterates to get the data."""
 
-    def __init__(self, session: Session, layout: Layout, block: Block, own: bool, found: Executable) -> None:
+    def __init__(
+        self, session: Session, layout: Layout, block: Block, owns_block: bool, found: Executable
+    ) -> None:
         self.session = session
         self.since_s = asyncio.get_running_loop().time()
         self.layout = layout
         self.binary = layout.binary
         self.block = block
-        self.own = own
+        self.owns_block = owns_block
         self.then: Callable[[], Awaitable[None]] | None = None
         self.found = found
         self.tag = "COPY 0"
@@ -365,7 +367,7 @@ class CopyTo:
         except TxndbError as error:
             raise await session.transactions.failed(await block.error_to_report(error)) from None
         finally:
-            if self.own:
+            if self.owns_block:
                 block.release()
         if self.then is not None:
             await session.guard.run(self.then(), self.since_s)

@@ -10,7 +10,7 @@ its current row and only moves forward (PostgreSQL lets some plans go backward, 
 
 Invariants:
 1. A cursor shows its transaction as it was at DECLARE: before the transaction writes, the rows still to come are read
-   (`settle`), at most `CURSOR_ROWS_MAX` of them.
+   (`materialize`), at most `CURSOR_ROWS_MAX` of them.
 2. A cursor ends with its transaction, or with the savepoint after which it was declared. A WITH HOLD cursor reads all
    its rows at the commit. If declared outside a transaction, it keeps reading at its own snapshot, without locks.
 
@@ -185,7 +185,7 @@ class Cursor:
                     "54000", f"a cursor would hold more than {CURSOR_ROWS_MAX} rows at once in memory"
                 )
 
-    async def settle(self) -> None:
+    async def materialize(self) -> None:
         """Materialize the remaining rows before the transaction writes (invariant 1)."""
         await self._read(None)
 
@@ -256,4 +256,4 @@ async def materialize_all(cursors: dict[str, Cursor]) -> None:
     """Materialize the open cursors before a transaction writes."""
     for cursor in cursors.values():
         if not cursor.broken and not cursor.persisted:
-            await cursor.settle()
+            await cursor.materialize()

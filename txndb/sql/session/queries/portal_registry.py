@@ -57,7 +57,7 @@ class OpenQueries:
         while self.cursors:
             await self.cursors.popitem()[1].close()
 
-    async def settle(self, block: Block) -> None:
+    async def materialize(self, block: Block) -> None:
         """Materialize partly read queries before `block` writes, so that they do not see the write."""
         await materialize_all(self.cursors)
         await materialize_in(self.portals.values(), block)

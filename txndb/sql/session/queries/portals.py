@@ -4,7 +4,7 @@ Rows of a portal with a row limit come from the store when they are asked for, a
 
 Invariants:
 1. A query's portal shows its transaction as it was when it was bound: before the transaction writes, the rows still to
-   come are read (`settle`), at most `CURSOR_ROWS_MAX` of them.
+   come are read (`materialize`), at most `CURSOR_ROWS_MAX` of them.
 2. A portal ends with its transaction, or with the savepoint after which it was bound.
 """
 
@@ -128,7 +128,7 @@ class Portal:
         if self.own_block and self.block is not None:
             self.block.release()
 
-    async def settle(self) -> None:
+    async def materialize(self) -> None:
         """Materialize the remaining rows before the transaction writes (invariant 1). An error in the query does not
         fail the write; it is raised if the client reads that far."""
         stream, block = self.stream, self.block
@@ -170,4 +170,4 @@ async def materialize_in(portals: Iterable[Portal], block: Block) -> None:
     """Materialize the portals of `block` before it writes."""
     for portal in portals:
         if portal.block is block:
-            await portal.settle()
+            await portal.materialize()
