@@ -52,4 +52,6 @@ class Since:
     CATALOG_CHANGE_LOG: Final = 5
     """A DDL logs the ids that it changed, so that other nodes read only those descriptors."""
     DATABASE_DETAILS: Final = 5
-    """A database records that its schema `public` is dropped, and the comments on its extensions."""
+    """A database records that its schema `public` is dropped."""
+    EXTENSION_OBJECTS: Final = 5
+    """An extension has a descriptor, with its schema, version, owner and comment."""

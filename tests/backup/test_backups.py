@@ -247,3 +247,17 @@ def test_the_files_of_a_backup_that_failed_are_no_fault(one, tmp_path):
     (tmp_path / "20990101T000000.000000Z-00000000").mkdir()
     assert len(rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files")) == 1
     assert any("has no manifest" in str(notice) for notice in one.notices)
+
+
+def test_a_database_comes_back_with_its_extensions(one, other, tmp_path):
+    one.execute(
+        "CREATE SCHEMA s; CREATE EXTENSION citext SCHEMA s; CREATE EXTENSION pg_trgm SCHEMA s VERSION '1.5';"
+        "CREATE VIEW v AS SELECT 'a'::s.citext = 'A', s.similarity('a', 'a')"
+    )
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    other.execute("CREATE EXTENSION citext")
+    other.execute(f"RESTORE FROM '{tmp_path}'")
+    extensions = "SELECT extname, extversion, extnamespace::regnamespace::text FROM pg_extension ORDER BY 1"
+    assert rows(other, extensions) == rows(one, extensions)
+    assert rows(other, "TABLE v") == [(True, 1.0)]
+    assert code(other, "DROP EXTENSION citext") == code(other, "DROP EXTENSION pg_trgm") == "2BP01"

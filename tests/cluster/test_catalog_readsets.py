@@ -72,6 +72,17 @@ def test_d9_ddl_wounds_nobody_who_uses_something_else(world: LeaseWorld) -> None
     assert world.at(2, "SELECT count(*) FROM t") == [(7,)]
 
 
+def test_d9_different_extensions_and_their_users_are_unrelated(world: LeaseWorld) -> None:
+    world.at(1, "CREATE EXTENSION citext")
+    statements = ("EXTENSION pgcrypto", "EXTENSION pg_trgm", "TABLE a (c citext)", "TABLE b (c citext)")
+    sessions = [world.connect(number) for number in (1, 2, 3, 1)]
+    for session, statement in zip(sessions, statements, strict=True):
+        world.execute(session, "BEGIN", f"CREATE {statement}")
+    for session in sessions:
+        world.execute(session, "COMMIT")
+    assert world.at(2, "SELECT count(*) FROM pg_extension") == [(4,)]
+
+
 def test_d9_an_alter_waits_for_the_users_of_its_table_alone(world: LeaseWorld) -> None:
     """And nobody waits for it: neither statements on its own table, nor renewals, nor other DDL."""
     reader, unrelated = world.connect(2), world.connect(3)

@@ -4,8 +4,10 @@ import msgspec
 import pytest
 
 from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, raise_version
 from txndb.sql.startup import migrate_definitions
+from txndb.sql.system import system_schemas
 
 SCHEMA = """
 CREATE SCHEMA s;
@@ -141,5 +143,59 @@ def test_a_definition_whose_text_could_not_be_read_again_is_refused():
         db.kv.version_in_use = 5
         await rows(session, create)
         assert await rows(session, "TABLE deep") == [(1,)]
+
+    run_async(run())
+
+
+EXTENSIONS = """SELECT extname, nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace
+    WHERE extname <> 'plpgsql' ORDER BY 1"""
+
+
+async def stored_database(db):
+    (row,) = await db.kv.snapshot().get([descriptor_key(DEFAULTDB_ID)])
+    return msgspec.msgpack.decode(row)
+
+
+async def with_extensions():
+    db, session = await at_version_4()
+    db.services.virtual = system_schemas()
+    session = await db.session()
+    create = """CREATE EXTENSION citext; CREATE EXTENSION pgcrypto; CREATE TABLE mail (address citext);
+        CREATE VIEW mine AS SELECT 1 AS one FROM mail WHERE address = 'Me'"""
+    assert not (await outcome(session, create)).error
+    return db, session
+
+
+def test_extensions_are_stored_as_names_until_the_version_rises():
+    async def run():
+        db, session = await with_extensions()
+        assert "OPERATOR" not in (await stored(db, session, "mine"))["query"]
+        assert (await error_of(session, "DROP EXTENSION citext")).code == "2BP01"
+        assert (await error_of(session, "ALTER EXTENSION citext SET SCHEMA s")).code == "0A000"
+        assert not (
+            await outcome(session, "DROP EXTENSION pgcrypto; CREATE EXTENSION pg_trgm SCHEMA s")
+        ).error
+        assert "are not stored before" in session.notices[-1].message
+        assert (await stored_database(db))["extensions"] == ["citext", "pg_trgm"]
+        assert await rows(session, EXTENSIONS) == [("citext", "public"), ("pg_trgm", "public")]
+        async for batch in db.kv.snapshot().scan(descriptor_key(0), descriptor_key(2**40)):
+            assert "extension" not in {msgspec.msgpack.decode(row)["type"] for _, row in batch}
+        await write_as_older_node(db, await stored_database(db) | {"extensions": ["uuid-ossp"]})
+        assert await rows(session, EXTENSIONS) == [("uuid-ossp", "public")]
+
+    run_async(run())
+
+
+@pytest.mark.parametrize("first", ["", "DROP EXTENSION pgcrypto", "ALTER EXTENSION pgcrypto SET SCHEMA s"])
+def test_the_migration_turns_names_into_extensions(first):
+    async def run():
+        db, session = await with_extensions()
+        db.kv.version_in_use = 5
+        await (rows(session, first) if first else migrate_definitions(db.services, print))
+        assert "extensions" not in await stored_database(db)
+        await rows(session, "ALTER EXTENSION citext SET SCHEMA s")
+        assert (await error_of(session, "DROP EXTENSION citext")).code == "2BP01"
+        pgcrypto = [] if "DROP" in first else [("pgcrypto", "s" if first else "public")]
+        assert await rows(session, EXTENSIONS) == [("citext", "s"), *pgcrypto]
 
     run_async(run())

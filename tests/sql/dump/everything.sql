@@ -126,10 +126,14 @@ COMMENT ON TRIGGER touch ON a_trips IS 'counts';
 INSERT INTO a_trips (route, seats) VALUES (ROW(ARRAY[ROW('a "b"', 'meh')::z_place], 1.5), '{2,4}');
 
 CREATE EXTENSION citext;
-CREATE EXTENSION pg_trgm;
+CREATE SCHEMA added;
+CREATE EXTENSION pg_trgm WITH SCHEMA added;
+COMMENT ON EXTENSION pg_trgm IS 'trigrams';
 CREATE TABLE mail (address citext UNIQUE DEFAULT 'A@b', others citext[], body text, free int4multirange, fee money);
-CREATE INDEX ON mail USING gin (body gin_trgm_ops);
-CREATE VIEW alike AS SELECT similarity(body, 'word') FROM mail;
+CREATE INDEX ON mail USING gin (body added.gin_trgm_ops);
+CREATE VIEW alike AS SELECT added.similarity(body, 'word'), body OPERATOR(added.%) 'word' AS near, address = 'a@B' AS same,
+    address LIKE 'a%' AS begins, address = ANY (others) AS listed, strpos(address, 'B') FROM mail;
+CREATE FUNCTION known(who citext DEFAULT NULL) RETURNS citext RETURN (SELECT max(address) FROM mail WHERE address <> who);
 INSERT INTO mail (others, body, free, fee) VALUES ('{X}', 'words', '{[1,3),[5,)}', 1234.5);
 
 CREATE TABLE readings (id serial, at timestamptz, site text, n int CHECK (n > 0), PRIMARY KEY (at, site)) PARTITION BY RANGE (at);

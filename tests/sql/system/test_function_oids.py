@@ -33,5 +33,5 @@ def test_released_oids_keep_their_meaning():
 def test_a_function_knows_its_extension():
     assert {one.extension for one in FUNCTIONS["digest"]} == {"pgcrypto"}
     assert {one.extension for one in FUNCTIONS["strpos"]} == {"", "citext"}
-    assert {"citext", "similarity", "uuid_generate_v4"} <= EXTENSION_NAMES
+    assert {"similarity", "uuid_generate_v4"} <= EXTENSION_NAMES
     assert not {"strpos", "gen_random_uuid"} & EXTENSION_NAMES

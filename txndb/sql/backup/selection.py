@@ -16,6 +16,7 @@ from txndb.sql.catalog.dependencies import with_definitions
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
+    ExtensionDesc,
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
@@ -66,10 +67,14 @@ class Selection:
     def add_database(self, database: DatabaseDesc, name: str) -> None:
         own = self._here.database(name)
         if own is not None:
-            if self._here.contents(own.id):
+            contents = self._here.contents(own.id)
+            if not all(isinstance(one, ExtensionDesc) for one in contents):
                 hint = "Drop it first, or restore one database WITH new_db_name = '…'."
                 raise sql_error("42P04", f'database "{name}" already exists, and is not empty', hint=hint)
             self.standing[database.id] = own.id
+            for one in contents:
+                if (restored := self._source.extension(database.id, one.name)) is not None:
+                    self.standing[restored.id] = one.id
         self.made[database.id] = replace(database, name=name)
         self.made |= {one.id: one for one in self._source.contents(database.id)}
 

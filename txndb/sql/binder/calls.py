@@ -22,9 +22,9 @@ from txndb.sql.binder.overloads import (
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
+from txndb.sql.catalog.extensions import may_name_built_in
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.functions import function_exists
 from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
@@ -77,8 +77,9 @@ def bind_routine(
     st = binder.st
     if node.name[-1] in _POPULATING and len(node.args) == 2 and node.oid <= 0:
         return _populate(binder, node, defined)
-    elsewhere = len(node.name) > 1 and node.name[-2] not in _SYSTEM and st.has_schema(node.name[-2])
-    elsewhere = elsewhere and not function_exists(node.name[-1])
+    elsewhere = (
+        len(node.name) > 1 and not may_name_built_in(st.naming, node.name) and st.has_schema(node.name[-2])
+    )
     if not (callable_functions(st, node) or procedure or elsewhere):
         return None
     subqueries = len(binder.applies)
@@ -169,7 +170,6 @@ def _defined(result: SqlType, defined: SqlType | None) -> SqlType:
     return defined if defined is not None and result == RECORD else result
 
 
-_SYSTEM: Final = ("pg_catalog", "public", "information_schema")
 _POPULATING: Final = {
     f"{name}_populate_record{more}": oid
     for name, oid in (("json", 114), ("jsonb", 3802))

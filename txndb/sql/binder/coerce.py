@@ -14,15 +14,15 @@ from typing import Any
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
-from txndb.sql.binder.domains import base_type, find_domain, is_core_type
+from txndb.sql.binder.domains import base_type, find_domain
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.resolver import type_node
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import node
+from txndb.sql.catalog.extensions import names_member_type
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
-from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
 from txndb.sql.types import format_text
@@ -263,8 +263,8 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
             message = f'type modifier is not allowed for type "{name.name}"'
             raise sql_error("42601", message, position=name.pos)
         return array_of(stored.base).with_typmod(stored.typmod) if name.array_dims else stored
-    if name.parts[:-1] == ("public",) and name.name in EXTENSION_NAMES:
-        name = msgspec.structs.replace(name, parts=name.parts[1:])
+    if len(name.parts) > 1 and names_member_type(st.naming, name.parts):
+        name = msgspec.structs.replace(name, parts=name.parts[-1:])
     if len(name.parts) > 1 and st.catalog.schema(name.parts[0], st.info.database_id) is not None:
         raise sql_error("42704", f'type "{".".join(name.parts)}" does not exist', position=name.pos)
     if len(name.parts) > 1 and name.parts[0] != "pg_catalog":
@@ -280,10 +280,10 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
 
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
     """Find a user-defined type, or a domain's base type. Built-in types take precedence."""
-    if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_core_type(name.name)):
+    if name.parts[0] == "pg_catalog":
         return None
     catalog, info = st.catalog, st.info
-    for schema in st.schemas_of(name.parts, name.pos):
+    for schema in st.type_schemas(name.parts, name.pos):
         found = catalog.schema(schema, info.database_id)
         stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None
         if stored is not None:

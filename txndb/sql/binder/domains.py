@@ -16,10 +16,9 @@ from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import attributes_of
-from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Col, Expr, Let, Operand, transform
-from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, is_type_name, type_by_oid
+from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, type_by_oid
 
 VALUE = "value"
 
@@ -31,20 +30,13 @@ class ExprBinderForDomains(Protocol):
         """Bind a boolean expression."""
 
 
-def is_core_type(name: str) -> bool:
-    """Whether pg_catalog has a type of that name. An extension's type comes after everything on the search path."""
-    return is_type_name(name) and name not in EXTENSION_NAMES
-
-
 def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
     """Return the domain of that name, if it names one."""
     parts, position = name.parts, name.pos
     if name.oid:
         stored = st.catalog.type_by_oid(name.oid)
         return stored if stored is not None and stored.base_oid else None
-    if len(parts) == 1 and is_core_type(parts[0]):
-        return None
-    for schema in st.schemas_of(parts, position):
+    for schema in st.type_schemas(parts, position):
         found = st.catalog.schema(schema, st.info.database_id)
         stored = st.catalog.type(st.info.database_id, parts[-1], found.id) if found is not None else None
         if stored is not None:

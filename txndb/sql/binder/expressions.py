@@ -130,8 +130,10 @@ class ExprBinder:
     def bind(self, node: ast.Expr) -> Expr:
         """Bind one expression; a literal of unknown type stays unknown."""
         yield_point()
+        st = self.st
+        outer, st.used_extension = st.used_extension, ""
         try:
-            return _HANDLERS[type(node)](self, node)
+            bound = _HANDLERS[type(node)](self, node)
         except KeyError:
             raise FeatureNotSupportedError(
                 f"{type(node).__name__} expressions are not supported", position=node.pos
@@ -140,6 +142,10 @@ class ExprBinder:
             if not error.position:
                 error.position = node.pos
             raise
+        if st.used_extension or (isinstance(node, ast.Qualifiable) and node.schema):
+            fns.note_member(st, node)
+        st.used_extension = outer
+        return bound
 
     def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Expr:
         """Bind and coerce (context i(mplicit), a(ssignment), e(xplicit))."""

@@ -15,8 +15,10 @@ from txndb.sql.binder.argument_names import by_position
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.virtual import CatalogFunction, untracked
 from txndb.sql.functions.definition import Builtin, Operator
+from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_set
 from txndb.sql.functions.registry import SET_FUNCTIONS
@@ -89,6 +91,7 @@ def negative_literal(node: ast.Literal) -> Expr | None:
 
 
 def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> tuple[Expr, ...]:
+    st.used_extension = found.extension or st.used_extension
     pairs = zip(args, found.arg_types, strict=True)
     return tuple(coerce(st, arg, type_, "i") if arg.type.oid != type_.oid else arg for arg, type_ in pairs)
 
@@ -112,6 +115,17 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
     """Bind an operator and coerce its operands."""
     found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
     return _call(st, (right,) if left is None else (left, right), found)
+
+
+def note_member(st: BindContext, node: ast.Expr) -> None:
+    """After an expression is bound, check the schema in its OPERATOR(…), and record that it uses an extension."""
+    extension, st.used_extension = st.used_extension, ""
+    if isinstance(node, ast.Operation) and node.schema:
+        st.schemas_of((node.schema, node.op), node.pos)
+        if not extension or extension_schema(st.naming, extension) != node.schema:
+            raise sql_error("42883", f"operator does not exist: {node.schema}.{node.op}", position=node.pos)
+    if extension and (resolver := st.resolving(node)):
+        resolver.members[node.pos] = EXTENSIONS[extension].id
 
 
 def without_time_zone(st: BindContext, call: Expr) -> Expr:
@@ -190,7 +204,7 @@ def make_function(
     st: BindContext, name: str, args: list[Expr], schema: tuple[str, ...], *, variadic: bool = False
 ) -> Expr:
     """Bind a call of a built-in function and coerce its arguments."""
-    if schema and schema[-1] not in ("pg_catalog", "public", "information_schema"):
+    if schema and schema[-1] != "public" and not st.has_schema(schema[-1]):
         raise sql_error("3F000", f'schema "{schema[-1]}" does not exist')
     found = st.virtual.find_function(name, len(args))
     if found is not None:
@@ -362,7 +376,10 @@ def bind_set(
     rows = catalog_rows(st, name, given)
     if rows is not None:
         return CATALOG_ROWS, *rows
-    return name, *set_returning(st, name, given, position)
+    st.used_extension = ""
+    args, columns = set_returning(st, name, given, position)
+    note_member(st, call)
+    return name, args, columns
 
 
 def set_returning(

@@ -19,9 +19,10 @@ from txndb.sql import functions as builtin
 from txndb.sql.binder.functions import SET_RETURNING, set_returning
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
+from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
 from txndb.sql.functions import resolve
 from txndb.sql.functions.lookup import not_unique
-from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import ANY, SqlType, type_by_oid
@@ -40,7 +41,13 @@ class Overload(NamedTuple):
     """The index of the parameter that each argument of the call is passed to."""
     spread: bool = False
     """Whether the last arguments are the elements of a VARIADIC array."""
-    rank: int = -1
+    rank: float = -1
+
+
+def _schema_ids(st: BindContext, parts: Sequence[str], path: Sequence[str]) -> list[int]:
+    """Return the ids of the schemas of a path. Only a qualified name finds a function in the temporary schema."""
+    path = [name for name in path if len(parts) > 1 or name != st.info.temporary]
+    return [schema.id for name in path if (schema := st.catalog.schema(name, st.info.database_id))]
 
 
 def visible_functions(
@@ -50,8 +57,7 @@ def visible_functions(
     found = st.catalog.overloads(st.info.database_id, parts[-1])
     if not found:
         return []
-    path = [name for name in st.schemas_of(parts, position) if len(parts) > 1 or name != st.info.temporary]
-    ids = [schema.id for name in path if (schema := st.catalog.schema(name, st.info.database_id))]
+    ids = _schema_ids(st, parts, st.schemas_of(parts, position))
     return sorted(((ids.index(f.schema_id), f) for f in found if f.schema_id in ids), key=itemgetter(0))
 
 
@@ -115,6 +121,14 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
     return None
 
 
+def _built_in_rank(st: BindContext, call: ast.FunctionCall) -> float:
+    """Rank pg_catalog's functions before the search path, and an extension's just after the schemas that hide them."""
+    if len(call.name) == 1 and call.name[0] not in EXTENSION_NAMES:
+        return -1
+    hiding = schemas_before(st.naming, FUNCTION_EXTENSIONS[call.name[-1]], st.schemas_of(call.name, call.pos))
+    return len(_schema_ids(st, call.name, hiding)) - 0.5
+
+
 def choose_overload(
     st: BindContext, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
 ) -> Overload | None:
@@ -123,13 +137,13 @@ def choose_overload(
     names = argument_names(call)
     visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
-    if len(call.name) == 1 and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
-        # An extension's function comes after everything on the search path.
-        candidates.append(
-            Overload(None, own, rank=len(st.info.search_path) if call.name[0] in EXTENSION_NAMES else -1)
-        )
+    may_be_built_in = len(call.name) == 1 or (
+        call.name[-1] in FUNCTION_EXTENSIONS and may_name_built_in(st.naming, call.name)
+    )
+    if may_be_built_in and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
+        candidates.append(Overload(None, own, rank=_built_in_rank(st, call)))
 
-    def precedence(one: Overload) -> tuple[int, int, bool]:
+    def precedence(one: Overload) -> tuple[int, float, bool]:
         declared = [one.function.arguments[at].domain_id for at in one.places] if one.function else domains
         return sum(a != b for a, b in zip(declared, domains, strict=True)), one.rank, one.spread
 

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from txndb.sql.binder.functions import literal
 from txndb.sql.binder.restorer import Restorer, unique_names
-from txndb.sql.catalog.definitions import Definition, Node
+from txndb.sql.catalog.definitions import Definition, Node, Value
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.extensions import function_qualifier, member_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions import function_exists, is_aggregate
-from txndb.sql.functions.registry import EXTENSION_NAMES
+from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
+from txndb.sql.functions.registry import FUNCTION_EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse, quote_literal
 from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.types import EvalContext
-from txndb.sql.types.core import USER_TYPES, is_type_name
+from txndb.sql.types.core import is_type_name
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.zones import session_zone
+
+_LIKE_OPERATORS: Final = {"LIKE": "~~", "NOT LIKE": "!~~"}
 
 
 class _QualifiedNames(CatalogNames):
@@ -65,12 +69,18 @@ class SqlRestorer(Restorer):
 
     def function_name(self, function: FunctionDesc | str) -> tuple[tuple[str, ...], int]:
         name, oid = super().function_name(function)
-        if isinstance(function, str):
-            if self.catalog.overloads(self._context.info.database_id, function):
-                return ("pg_catalog", function), oid
-            if function in EXTENSION_NAMES and "public" not in self._path:
-                return ("public", function), oid
+        if isinstance(function, str) and self.catalog.overloads(self._context.info.database_id, function):
+            return ("pg_catalog", function), oid
         return name, oid
+
+    def _member(self, extension_id: int, expression: Value) -> Any:
+        """Qualify an extension's function or operator. PostgreSQL would otherwise fail, or compare citext as text."""
+        made, extension = self._load(expression), EXTENSIONS_BY_ID[extension_id].name
+        if isinstance(made, ast.FunctionCall) and (name := made.name[-1]) in FUNCTION_EXTENSIONS:
+            return replace(made, name=(*function_qualifier(self._context, extension, name), name))
+        for schema in member_qualifier(self._context, extension):
+            return _with_operator_schema(made, schema)
+        return made
 
     def _mirrored(self, tree: Node) -> Any:
         """Print a join of two tables with USING again, while the columns still have the same names."""
@@ -113,8 +123,8 @@ class SqlRestorer(Restorer):
                     tuple(map(_as_key, keys)) for keys in (node.group_by, node.distinct_on)
                 )
                 return replace(node, group_by=group_by, distinct_on=distinct_on)
-            case ast.TypeName(name="citext" | "citext[]") if node.oid < USER_TYPES:
-                return node if "public" in self._path else replace(node, parts=(f"public.{node.name}",))
+            case ast.TypeName() if prefix := type_prefix(self._context, node.oid):
+                return replace(node, parts=(prefix + node.name,))
             case ast.TableRef(name=ast.Name(schema="pg_catalog", name=name)) if name not in self.cte_names:
                 return replace(node, name=ast.Name((name,)))
             case ast.SubqueryRef(alias=ast.Alias() as alias):
@@ -122,6 +132,32 @@ class SqlRestorer(Restorer):
                 if isinstance(first, ast.Select) and tuple(t.alias for t in first.targets) == alias.columns:
                     return replace(node, alias=ast.Alias(alias.name))
         return node
+
+
+def _with_operator_schema(expr: ast.Expr, schema: str) -> ast.Expr:
+    """Spell an expression with OPERATOR(schema.op), if SQL has such a form of it."""
+    match expr:
+        case ast.Binary() | ast.QuantifiedArray() | ast.QuantifiedSubquery() if not isinstance(
+            expr.left, ast.RowExpr
+        ):
+            return replace(expr, op=_LIKE_OPERATORS.get(expr.op, expr.op), schema=schema)
+        case ast.Like(kind="LIKE", escape=None):
+            return ast.Binary("!" * expr.negated + "~~", expr.arg, expr.pattern, schema=schema)
+        case ast.InSubquery() if not isinstance(expr.arg, ast.RowExpr):
+            found = ast.QuantifiedSubquery("=", "ANY", expr.arg, expr.query, schema=schema)
+            return ast.Not(found) if expr.negated else found
+        case ast.InList() if not isinstance(expr.arg, ast.RowExpr):
+            tests = tuple(ast.Binary("=", expr.arg, item, schema=schema) for item in expr.items)
+            either = ast.BoolOp("OR", tests) if tests[1:] else tests[0]
+            return ast.Not(either) if expr.negated else either
+        case ast.Between(symmetric=False):
+            bounds = (
+                ast.Binary(op, expr.arg, to, schema=schema)
+                for op, to in ((">=", expr.low), ("<=", expr.high))
+            )
+            both = ast.BoolOp("AND", tuple(bounds))
+            return ast.Not(both) if expr.negated else both
+    return expr
 
 
 def _as_key(key: ast.Expr) -> ast.Expr:

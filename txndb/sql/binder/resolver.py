@@ -25,6 +25,7 @@ from txndb.sql.catalog.descriptors import FIRST_USER_ID, TableDesc, ViewDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.rowtypes import attributes_of, fields_of
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.walk import transform_tree
@@ -77,6 +78,8 @@ class Resolver:
         self.types: dict[int, Node] = {}
         self.calls: dict[int, tuple[int, list[SqlType | None]]] = {}
         """A user's function, with the type that each argument is cast to."""
+        self.members: dict[int, int] = {}
+        """The id of the extension whose function or operator an expression uses."""
         self.joins: dict[int, list[Node]] = {}
         """The conditions that USING or NATURAL stands for."""
         self.ranges: dict[int, list[Value]] = {}
@@ -152,7 +155,10 @@ class Resolver:
         assert isinstance(tree, Node)
         references = references_in(tree) | self.references
         references -= {Reference(one.object_id) for one in references if one.column >= 0}
-        return Definition(tree, tuple(sorted(r for r in references if not 0 < r.object_id < FIRST_USER_ID)))
+        system = {
+            r for r in references if 0 < r.object_id < FIRST_USER_ID and r.object_id not in EXTENSIONS_BY_ID
+        }
+        return Definition(tree, tuple(sorted(references - system)))
 
     def _store(self, syntax: Any) -> Value:
         if isinstance(syntax, tuple):
@@ -165,7 +171,8 @@ class Resolver:
             row = self.values.get(syntax.pos) or self._store(getattr(syntax, "base", None))
             return node("call", node("function", self.calls[syntax.pos][0]), list_node([row]))
         found = self.values.get(syntax.pos) or self.relations.get(syntax.pos) or self.types.get(syntax.pos)
-        return found or self._expression(syntax) or self._clause(syntax) or self._mirrored(syntax)
+        stored = found or self._expression(syntax) or self._clause(syntax) or self._mirrored(syntax)
+        return node("member", self.members[syntax.pos], stored) if syntax.pos in self.members else stored
 
     def _mirrored(self, syntax: ast.Node, **given: Value) -> Node:
         kind = KIND_OF.get(type(syntax))

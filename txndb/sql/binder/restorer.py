@@ -83,7 +83,7 @@ class Restorer:
                 detail=f"The text is: {definition.text}",
                 hint="Drop it, or replace it.",
             )
-        self.catalog.note(one.object_id for one in definition.references if one.object_id)
+        self.catalog.note(definition.used_ids)
         return self._load(definition.tree)
 
     def _load(self, tree: Value) -> Any:
@@ -197,6 +197,9 @@ class Restorer:
             if isinstance(function, str)
             else (self.object_name(function), function.id)
         )
+
+    def _member(self, extension_id: int, expression: Value) -> Any:
+        return self._load(expression)
 
     def _type(self, oid: int, typmod: int) -> ast.TypeName:
         if oid < USER_TYPES:

@@ -16,12 +16,14 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.definitions import Node, node
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.extensions import schemas_before
 from txndb.sql.catalog.snapshot import Catalog, Relation
-from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas, VirtualTable
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import Logical
-from txndb.sql.types.core import UNKNOWN, SqlType
+from txndb.sql.types.builtin import TYPE_EXTENSIONS
+from txndb.sql.types.core import UNKNOWN, SqlType, is_type_name
 
 
 class ScopeColumn(msgspec.Struct):
@@ -90,6 +92,8 @@ class BindContext:
         """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
         self.resolver: Resolver | None = None
         """Records what each name resolves to. It is set only while a definition is bound in order to be stored."""
+        self.used_extension = ""
+        """The extension whose function or operator the expression that is being bound has resolved to, if any."""
         self.absent_params = 0
         """Parameters `$1` up to this number are absent: the simple protocol has none. Lifted literals follow them."""
         self.all_typed = False
@@ -146,9 +150,20 @@ class BindContext:
         """Return the resolver if the node belongs to the new definition. Restored syntax has no positions."""
         return self.resolver if node.pos else None
 
+    @property
+    def naming(self) -> CatalogContext:
+        return CatalogContext(self.catalog, self.info, virtual=self.virtual)
+
     def schemas_of(self, parts: Sequence[str], position: int) -> tuple[str, ...]:
         """Return the schemas in which a function or type is looked for."""
         return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
+
+    def type_schemas(self, parts: Sequence[str], position: int) -> Sequence[str]:
+        """Return the schemas in which a user's type comes before the built-in type of that name, if there is one."""
+        if len(parts) > 1 or not is_type_name(parts[0]):
+            return self.schemas_of(parts, position)
+        extension = TYPE_EXTENSIONS.get(parts[0])
+        return schemas_before(self.naming, extension, self.schemas_of(parts, position)) if extension else ()
 
     def new_outer(self) -> int:
         """Allocate a parameter for a column of an enclosing query."""

@@ -11,6 +11,7 @@ turns it back into syntax. Most kinds of node mirror SQL's grammar (`binder.tree
     name of(owner, position)            a column that INSERT or UPDATE assigns
     attributes(owner)                   all attributes of the composite type that a function in FROM returns
     function(id)                        a user's function. A built-in one is stored by its name in pg_catalog
+    member(extension, expression)       an expression whose function or operator belongs to an extension
     type(oid, typmod)                   a type or a domain
     constant(type, value)               the value is text, or for types that the catalog defines one of:
     label(number), object(id), by name(text), array(items), bounds(array, lower bounds),
@@ -25,6 +26,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from txndb.errors import StoreError
+from txndb.sql.functions.extensions import EXTENSIONS, EXTENSIONS_BY_ID
+from txndb.sql.types.builtin import type_extension
 from txndb.sql.types.core import USER_TYPES, type_owner
 
 FORMAT_VERSION: Final = 1
@@ -81,6 +84,11 @@ class Definition:
         """The positions of the columns that it reads from the table that holds it."""
         return [column for object_id, column in self.references if not object_id and column >= 0]
 
+    @property
+    def used_ids(self) -> set[int]:
+        """The ids of the stored objects that it uses, apart from the table that holds it."""
+        return {one.object_id for one in self.references} - {0, *EXTENSIONS_BY_ID}
+
     def renumbered(self, new_id: Callable[[int], int]) -> Definition:
         """Return the definition with other ids for the objects that it refers to."""
 
@@ -131,6 +139,10 @@ def references_in(tree: Node) -> set[Reference]:
             found.add(Reference(fields[1], fields[2]))
         elif one.kind == "name of":
             found.add(Reference(*fields))
+        elif one.kind == "member":
+            found.add(Reference(fields[0]))
+        elif one.kind == "type" and (extension := type_extension(fields[0])):
+            found.add(Reference(EXTENSIONS[extension].id))
         elif one.kind in _ID_FIELDS and (one.kind != "type" or fields[0] >= USER_TYPES):
             found.add(Reference(type_owner(fields[0]) if one.kind == "type" else fields[0]))
     return found

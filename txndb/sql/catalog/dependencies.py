@@ -2,6 +2,7 @@
 
 The edges are stored with the dependent object: in the references of its definitions, and in fields such as a column's
 type. `Catalog.dependents` is the index in the other direction. DROP, ALTER TYPE, RESTORE and pg_depend read only this.
+An edge to a member of an extension leads to the fixed id of that extension (`functions.extensions.Extension`).
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     DatabaseDesc,
     Descriptor,
+    ExtensionDesc,
     FunctionDesc,
+    IndexDesc,
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
@@ -25,7 +28,9 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.types.core import USER_TYPES, type_owner
+from txndb.sql.functions.extensions import CLASS_EXTENSIONS, EXTENSIONS
+from txndb.sql.types.builtin import type_extension
+from txndb.sql.types.core import TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_owner
 
 D = TypeVar("D")
 Part = Literal[
@@ -70,6 +75,23 @@ def _of_types(source: Address, typed: Iterable[ColumnDesc | ArgumentDesc]) -> It
     for one in typed:
         if one.domain_id or one.type_oid >= USER_TYPES:
             yield Edge(source, Address(one.domain_id or type_owner(one.type_oid)))
+        elif extension := type_extension(one.type_oid):
+            yield _on_extension(source, extension)
+
+
+def _on_extension(source: Address, name: str) -> Edge:
+    return Edge(source, Address(EXTENSIONS[name].id))
+
+
+def _of_operator_classes(source: Address, table: TableDesc, index: IndexDesc) -> Iterator[Edge]:
+    yield from (
+        _on_extension(source, CLASS_EXTENSIONS[name]) for name in index.opclasses if name in CLASS_EXTENSIONS
+    )
+    for column in table.columns if index.method == "gist" else ():
+        if column.position in index.columns:
+            type_ = type_by_oid(column.type_oid)
+            if type_.category != "R" and type_ not in (TSVECTOR, TSQUERY):
+                yield _on_extension(source, "btree_gist")
 
 
 def _on_columns(
@@ -102,6 +124,7 @@ def _of_table(table: TableDesc) -> Iterator[Edge]:
         yield from _of_definition(Address(own), key_part.expression)
     for index in table.named_indexes:
         source = Address(own, "index", index.id)
+        yield from _of_operator_classes(source, table, index)
         for column in table.columns:
             if column.position in (*index.columns, *index.include, index.where):
                 if column.hidden:
@@ -149,7 +172,7 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
                 yield from _of_types(whole, [ArgumentDesc("", aggregate.state_oid)])
                 callees = (one.function_id for one in (aggregate.step, aggregate.final) if one)
                 yield from (Edge(whole, Address(callee)) for callee in callees if callee)
-        case DatabaseDesc() | SchemaDesc() | RoleDesc():
+        case DatabaseDesc() | SchemaDesc() | RoleDesc() | ExtensionDesc():
             pass
         case _:
             assert_never(found)
@@ -158,7 +181,8 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
 def referenced_ids(descriptor: Descriptor) -> set[int]:
     """Return the ids of the other relations, types and functions that an object depends on."""
     found = {edge.target.object_id for edge in edges_of(descriptor)} - {descriptor.id}
-    if any(one.text and one.tree is not None for one in definitions_in(descriptor)):
+    is_listed = isinstance(descriptor, ExtensionDesc) and descriptor.listed
+    if is_listed or any(one.text and one.tree is not None for one in definitions_in(descriptor)):
         found.add(STORED_AS_TEXT)
     return found
 

@@ -26,6 +26,7 @@ from txndb.sql.types.core import ROW_TYPES, USER_TYPES
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
 
+PG_CATALOG_OID: Final = 11
 PUBLIC_SCHEMA_ID: Final = 2200
 DEFAULTDB_ID: Final = 100
 POSTGRES_DB_ID: Final = 101
@@ -421,16 +422,20 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
         return dict(self.options).get(option) in ("true", "on")
 
 
-PLPGSQL: Final = "plpgsql"
-"""Every database has this extension."""
-EXTENSIONS: Final = {
-    "pgcrypto": "1.3",
-    "uuid-ossp": "1.1",
-    "citext": "1.6",
-    "pg_trgm": "1.6",
-    "btree_gist": "1.7",
-}
-"""The extensions whose functions are built in, with their versions in PostgreSQL."""
+class ExtensionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="extension"):
+    """An installed extension. Its members are built in (`functions.extensions`), and are named in its schema."""
+
+    id: int
+    database_id: int
+    schema_id: int
+    name: str
+    version: str
+    comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    """No privilege applies to an extension, so this is empty."""
+    listed: bool = False
+    """Whether it is stored only as a name in its database's descriptor (`ddl.legacy`)."""
 
 
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -447,6 +452,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     owner_id: int = ROOT_ROLE_ID
     comment: str = ""
     extensions: tuple[str, ...] = ()
+    """The names of the extensions, as cluster versions before 5 store them (`ddl.legacy`)."""
     settings: tuple[Setting, ...] = ()
     acl: Acl | None = None
     default_acls: tuple[DefaultAcl, ...] = ()
@@ -454,7 +460,6 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     public_dropped: bool = False
     public_acl: Acl | None = None
     """These three describe the schema `public` in this database. All databases share its descriptor."""
-    extension_comments: tuple[tuple[str, str], ...] = ()
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
@@ -637,7 +642,15 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
 
 
 Descriptor = (
-    TableDesc | SequenceDesc | ViewDesc | DatabaseDesc | SchemaDesc | RoleDesc | TypeDesc | FunctionDesc
+    TableDesc
+    | SequenceDesc
+    | ViewDesc
+    | DatabaseDesc
+    | SchemaDesc
+    | RoleDesc
+    | TypeDesc
+    | FunctionDesc
+    | ExtensionDesc
 )
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)

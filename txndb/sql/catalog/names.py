@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import (
+    PG_CATALOG_OID,
     Descriptor,
     FunctionDesc,
     SchemaDesc,
@@ -17,15 +18,16 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.extensions import names_member_type, schemas_before, type_prefix
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.types.builtin import TYPE_EXTENSIONS
 from txndb.sql.types.core import USER_TYPES, find_type, format_type, lookup_type, type_owner
 from txndb.sql.types.text.strings import quote_ident
 
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
 
-PG_CATALOG_OID = 11
 INFORMATION_SCHEMA_OID = 13000
 
 
@@ -78,7 +80,7 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
     """Whether the type's unqualified name resolves to it."""
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
-        return True
+        return not type_prefix(context, oid)
     parts = (stored.name,)
     found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
     return found is not None and found.oid == oid - oid % 2
@@ -113,7 +115,7 @@ class CatalogNames:
                 return stored[0].id
         source = self.context.virtual.names
         if source is not None:
-            return int(source.oid_of(kind, name))
+            return int(source.oid_of(self.context, kind, name))
         raise self._no_function(name)
 
     def _functions(self, text: str) -> list[FunctionDesc]:
@@ -134,15 +136,21 @@ class CatalogNames:
         return [f for f in found if [argument_oid(catalog, a) for a in f.inputs] == oids]
 
     def _type(self, text: str) -> int:
+        context, name = self.context, text.strip().removesuffix("[]")
+        array = text.rstrip().endswith("[]")
         try:
-            return lookup_type(text.lower().strip().removeprefix("pg_catalog.")).oid
+            built_in = lookup_type(text.lower().strip().removeprefix("pg_catalog.")).oid
         except SqlError:
-            array = text.rstrip().endswith("[]")
-            context, parts = self.context, split_name(text.rstrip().removesuffix("[]"))
+            parts = split_name(name)
             found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
-            if found is None:
+            if found is None and not names_member_type(context, parts):
                 raise
-            return found.oid + array
+            return found.oid + array if found else lookup_type(parts[-1] + "[]" * array).oid
+        extension = TYPE_EXTENSIONS.get(name.lower())
+        for schema in schemas_before(context, extension, context.info.search_path) if extension else ():
+            if stored := find_stored_type(context, (schema, name.lower())):
+                return stored.oid + array
+        return built_in
 
     def fields(self, oid: int) -> Fields:
         """The names and types of a composite type's attributes."""
@@ -215,7 +223,9 @@ class CatalogNames:
             case "regtype":
                 if oid >= USER_TYPES:
                     return stored_type_name(self.context, oid)
-                return format_type(oid) if find_type(oid) is not None else None
+                return (
+                    type_prefix(self.context, oid) + format_type(oid) if find_type(oid) is not None else None
+                )
             case "regnamespace":
                 if oid == PG_CATALOG_OID:
                     return "pg_catalog"

@@ -15,11 +15,13 @@ from txndb.sql.catalog.dependencies import referenced_ids
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
+    ExtensionDesc,
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
     TableDesc,
 )
+from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 
 LookupKey = int | str | tuple[int, int, str]
 """An id; the database, schema and name of a relation, index or type; or a string from one of the functions below."""
@@ -48,6 +50,10 @@ def functions_named(database_id: int, name: str) -> str:
     return named(f"function {database_id}", name)
 
 
+def extension_named(database_id: int, name: str) -> str:
+    return named(f"extension {database_id}", name)
+
+
 def attributes_of(object_id: int) -> str:
     """Return the key of the `role_attributes` of a role or a database."""
     return f"powers {object_id}"
@@ -69,7 +75,8 @@ def dependents_of(object_id: int) -> str:
 
 
 def members_of(database_id: int, schema_id: int) -> str:
-    """Return the key of the objects in a schema. It names the database, because all databases share `public`."""
+    """Return the key of the objects in a schema, or of those that use an extension. It names the database, because
+    all databases share the ids of `public` and of the available extensions."""
     return f"dependents {schema_id} {database_id}"
 
 
@@ -84,6 +91,8 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, named("role", found.name)]
         case FunctionDesc():
             return [found.id, functions_named(found.database_id, found.name)]
+        case ExtensionDesc():
+            return [found.id, extension_named(found.database_id, found.name)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
     if isinstance(found, TableDesc):
         for index in (found.primary, *found.indexes):
@@ -103,7 +112,10 @@ def dependency_keys(found: Descriptor | None) -> set[str]:
     if found is None:
         return set()
     targets = {*referenced_ids(found), getattr(found, "database_id", 0), getattr(found, "owner_id", 0)}
-    keys = {dependents_of(target) for target in targets - {0, found.id}}
+    keys = {dependents_of(target) for target in targets - {0, found.id, *EXTENSIONS_BY_ID}}
     if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
-        keys.add(members_of(found.database_id, found.schema_id))
+        keys |= {
+            members_of(found.database_id, one)
+            for one in (found.schema_id, *targets & EXTENSIONS_BY_ID.keys())
+        }
     return keys

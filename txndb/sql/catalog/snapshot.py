@@ -15,9 +15,11 @@ from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
+    PG_CATALOG_OID,
     PUBLIC_SCHEMA_ID,
     DatabaseDesc,
     Descriptor,
+    ExtensionDesc,
     FunctionDesc,
     IndexDesc,
     RoleDesc,
@@ -34,6 +36,7 @@ from txndb.sql.catalog.readset import (
     attributes_of,
     dependency_keys,
     dependents_of,
+    extension_named,
     functions_named,
     list_key,
     lookup_keys,
@@ -42,6 +45,7 @@ from txndb.sql.catalog.readset import (
     relations_of,
     role_attributes,
 )
+from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
 
 Relation = TableDesc | SequenceDesc | ViewDesc
@@ -195,6 +199,18 @@ class Catalog:
         found: Sequence[FunctionDesc] = self._find(functions_named(database_id, name))
         return found
 
+    def extension(self, database_id: int, name: str) -> ExtensionDesc | None:
+        """Return the installed extension of that name. Every database has plpgsql, which is stored once it changes."""
+        found: Sequence[ExtensionDesc] = self._find(extension_named(database_id, name))
+        if found or name != PLPGSQL.name:
+            return next(iter(found), None)
+        return ExtensionDesc(
+            PLPGSQL.id, database_id, PG_CATALOG_OID, name, PLPGSQL.versions[-1], PLPGSQL.comment
+        )
+
+    def extensions(self, database_id: int) -> list[ExtensionDesc]:
+        return [found for name in EXTENSIONS if (found := self.extension(database_id, name))]
+
     def index(
         self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID
     ) -> tuple[TableDesc, IndexDesc] | None:
@@ -233,8 +249,12 @@ class Catalog:
         return self._dependents(dependents_of(object_id))
 
     def in_schema(self, database_id: int, schema_id: int) -> list[Descriptor]:
-        """Return the relations, types and functions of a schema, by id. They are tracked as by `dependents`."""
+        """Return the objects in a schema, by id. They are tracked as by `dependents`."""
         return self._dependents(members_of(database_id, schema_id))
+
+    def users_of(self, extension: ExtensionDesc) -> list[Descriptor]:
+        """Return the objects that use a member of an extension, by id. They are tracked as by `dependents`."""
+        return self._dependents(members_of(extension.database_id, EXTENSIONS[extension.name].id))
 
     def _dependents(self, key: LookupKey) -> list[Descriptor]:
         members = self._groups.get(key, _NOTHING)
@@ -275,15 +295,12 @@ class Catalog:
         wanted = (database_id,) if self._lacks_public(database_id) else (0, database_id)
         return [d for d in self._list(SHARED_OBJECTS, SchemaDesc) if d.database_id in wanted]
 
-    def contents(self, database_id: int) -> list[SchemaDesc | Relation | TypeDesc | FunctionDesc]:
-        """Return the schemas, then the relations, types and functions that belong to this database alone."""
+    def contents(
+        self, database_id: int
+    ) -> list[SchemaDesc | Relation | TypeDesc | FunctionDesc | ExtensionDesc]:
+        """Return the schemas, and then all other objects, that belong to this database alone."""
         schemas = [schema for schema in self.schemas(database_id) if schema.database_id]
-        return [
-            *schemas,
-            *self.relations(database_id),
-            *self.types(database_id),
-            *self.functions(database_id),
-        ]
+        return [*schemas, *self._list(relations_of(database_id), object)]
 
     # --- changes
 

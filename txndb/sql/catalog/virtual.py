@@ -302,7 +302,7 @@ def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
 class NameSource(Protocol):
     """Resolves built-in function names, which are not in the stored catalog, and qualifies relation names."""
 
-    def oid_of(self, kind: str, name: str) -> int:
+    def oid_of(self, context: CatalogContext, kind: str, name: str) -> int:
         """The oid of a regproc or regprocedure."""
 
     def name_of(self, context: CatalogContext, kind: str, oid: int) -> str | None:

@@ -132,6 +132,12 @@ class DdlContext:
     def note(self, message: str, code: str = "00000") -> None:
         self.notices.append(("NOTICE", code, message))
 
+    def missing(self, code: str, what: str, if_exists: bool) -> None:
+        """Report that an object does not exist: by a notice with IF EXISTS, and otherwise by an error."""
+        if not if_exists:
+            raise sql_error(code, f"{what} does not exist")
+        self.note(f"{what} does not exist, skipping")
+
     def warn(self, message: str, code: str = "01000") -> None:
         self.notices.append(("WARNING", code, message))
 

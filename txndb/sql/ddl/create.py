@@ -19,6 +19,7 @@ from txndb.sql.catalog.descriptors import (
     CheckDesc,
     ColumnDesc,
     DatabaseDesc,
+    ExtensionDesc,
     IndexDesc,
     SequenceDesc,
     TableDesc,
@@ -610,8 +611,17 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
     template = c.catalog.database(
         next((one.value or "" for one in node.options if one.name == "template"), "")
     )
-    if template is not None and c.catalog.contents(template.id):
+    contents = c.catalog.contents(template.id) if template else []
+    extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
+    if len(extensions) < len(contents):
         hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
         raise sql_error("0A000", "copying a template database is not supported", hint=hint)
-    c.apply([DatabaseDesc(await allocate_ids(c.kv, 1), node.name, role.id)])
+    first = await allocate_ids(c.kv, 1 + len(extensions))
+    c.apply([DatabaseDesc(first, node.name, role.id)])
+    c.apply(
+        [
+            msgspec.structs.replace(one, id=at, database_id=first, listed=False)
+            for at, one in enumerate(extensions, first + 1)
+        ]
+    )
     return "CREATE DATABASE"

@@ -36,7 +36,6 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.routine_bodies import bind_when, plan_sql_body
@@ -91,7 +90,7 @@ def unlocated() -> Iterator[None]:
 def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definition:
     """Resolve syntax into a definition. `bind` binds it in `st`."""
     numbered: Any = with_unique_positions(syntax)
-    st.resolver = resolver = Resolver(CatalogContext(st.catalog, st.info, virtual=st.virtual), st.context)
+    st.resolver = resolver = Resolver(st.naming, st.context)
     st.required_privileges.with_policies = False
     try:
         bind(numbered)

@@ -14,6 +14,7 @@ from txndb.sql.catalog.descriptors import (
     CheckDesc,
     ColumnDesc,
     Descriptor,
+    ExtensionDesc,
     FunctionDesc,
     IndexDesc,
     SchemaDesc,
@@ -31,6 +32,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.foreign_keys import referring, remove_foreign_keys
 from txndb.sql.ddl.index_columns import drop_unused_columns
 from txndb.sql.ddl.partitioning.attach import without_child
+from txndb.sql.functions.extensions import EXTENSIONS
 
 _LISTS: Final = {
     "foreign key": ("foreign_keys", "constraint {} on {}"),
@@ -70,7 +72,7 @@ def describe(c: DdlContext, address: Address) -> str:
         kind = "materialized view" if isinstance(found, TableDesc) and found.query else kind
         whole = f"{kind} {qualified(c.catalog, found, c.info.search_path)}"
     else:
-        whole = f"schema {found.name}"
+        whole = f"{found.__struct_config__.tag} {found.name}"
     if address.part not in _LISTS:
         return whole
     part = _part_at(c.catalog, address)
@@ -85,6 +87,9 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
         yield from (
             Edge(Address(one.id), address) for one in c.catalog.in_schema(c.info.database_id, found.id)
         )
+    if isinstance(found, ExtensionDesc):
+        edges = (edge for one in c.catalog.users_of(found) for edge in edges_of(one))
+        yield from (edge for edge in edges if edge.target.object_id == EXTENSIONS[found.name].id)
     if address.part not in ("", "column", "index") or isinstance(found, SchemaDesc):
         return
     for edge in (edge for one in (found, *c.catalog.dependents(found.id)) for edge in edges_of(one)):

@@ -118,6 +118,12 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(
         ast.CreateExtension, extensions.create_extension, "CREATE EXTENSION", check=privileges.check_create
     ),
+    DdlStatement(
+        ast.UpdateExtension,
+        extensions.update_extension,
+        "ALTER EXTENSION",
+        check=lambda c, node: must_own(c, "EXTENSION", node.name),
+    ),
     DdlStatement(ast.CreateSchema, schemas.create_schema, "CREATE SCHEMA", check=privileges.check_create),
     DdlStatement(ast.Rename, schemas.rename, check=lambda c, node: must_own(c, node.kind, node.name)),
     DdlStatement(ast.Owner, schemas.alter_owner),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.acl.lists import TRUNCATE
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
@@ -17,13 +17,14 @@ from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
-from txndb.sql.ddl.extensions import drop_extensions
+from txndb.sql.ddl.extensions import find_extension
 from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.schemas import find_schema
 from txndb.sql.ddl.sequences import renew_sequence
 from txndb.sql.ddl.types import find_type_named
+from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
 from txndb.versions import Since
 
@@ -39,18 +40,13 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
         raise sql_error("55006", "cannot drop the currently open database")
     if found.name in ("defaultdb", "postgres"):
         raise sql_error("55006", f'database "{found.name}" cannot be dropped')
-    dropped = [found.id]
-    for table in c.catalog.tables(found.id):
-        dropped.append(table.id)
-        _discard_all(c, table)
-    for sequence in c.catalog.sequences(found.id):
-        dropped.append(sequence.id)
-        c.txn.delete(sequence_key(sequence.id))
-    dropped += [view.id for view in c.catalog.views(found.id)]
-    dropped += [made.id for made in c.catalog.types(found.id)]
-    dropped += [function.id for function in c.catalog.functions(found.id)]
-    dropped += [schema.id for schema in c.catalog.schemas(found.id) if schema.database_id == found.id]
-    c.apply([], dropped)
+    contents = c.catalog.contents(found.id)
+    for one in contents:
+        if isinstance(one, TableDesc):
+            _discard_all(c, one)
+        elif isinstance(one, SequenceDesc):
+            c.txn.delete(sequence_key(one.id))
+    c.apply([], [one.id for one in (found, *contents)])
 
 
 def _discard_all(c: DdlContext, table: TableDesc) -> None:
@@ -60,9 +56,6 @@ def _discard_all(c: DdlContext, table: TableDesc) -> None:
 
 async def drop(c: DdlContext, node: ast.Drop) -> str:
     """Run DROP for any kind of object that is named without arguments."""
-    if node.kind == "EXTENSION":
-        must_own(c, node.kind, node.names[0])
-        return drop_extensions(c, node)
     addresses = []
     for name in node.names:
         must_own(c, node.kind, name, or_its_schema=True)
@@ -83,6 +76,10 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
             found = find_type_named(c, name, if_exists=node.if_exists)
             if found is not None and node.kind == "DOMAIN" and not found.base_oid:
                 raise sql_error("42809", f'"{found.name}" is not a domain')
+        case "EXTENSION":
+            found = find_extension(c, name, if_exists=node.if_exists)
+            if name.name == PLPGSQL.name:
+                raise FeatureNotSupportedError("the extension plpgsql cannot be dropped", position=name.pos)
         case "SCHEMA":
             found = find_schema(c, name.name, if_exists=node.if_exists)
             if found is not None and found.id == PUBLIC_SCHEMA_ID:

@@ -1,57 +1,93 @@
-"""CREATE and DROP EXTENSION. A database only records its extensions, because their functions are built in."""
+"""CREATE and ALTER EXTENSION."""
 
 from __future__ import annotations
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import EXTENSIONS, PLPGSQL
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
+from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.parse import ast
 from txndb.versions import Since
 
 
+def find_extension(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -> ExtensionDesc | None:
+    """Return an installed extension. If it is missing, raise 42704, or send a notice with `if_exists`."""
+    if name.schema is not None:
+        raise sql_error("42601", "extension name cannot be qualified")
+    found = c.catalog.extension(c.info.database_id, name.name)
+    if found is None:
+        c.missing("42704", f'extension "{name.name}"', if_exists)
+    return found
+
+
+def _schema_id(c: DdlContext, name: str) -> int:
+    if name == "pg_catalog":
+        return PG_CATALOG_OID
+    found = c.catalog.schema(name, c.info.database_id)
+    if found is None:
+        raise sql_error("3F000", f'schema "{name}" does not exist')
+    return found.id
+
+
 async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
-    if node.name not in (*EXTENSIONS, PLPGSQL):
-        raise FeatureNotSupportedError(
-            f'extension "{node.name}" is not available',
-            hint=f"There are {', '.join(EXTENSIONS)}.",
-        )
-    database = c.database
-    if node.name in (*database.extensions, PLPGSQL):
+    available = EXTENSIONS.get(node.name)
+    if available is None:
+        hint = f"The available extensions are {', '.join(EXTENSIONS)}."
+        raise FeatureNotSupportedError(f'extension "{node.name}" is not available', hint=hint)
+    if c.catalog.extension(c.info.database_id, node.name):
         if not node.if_not_exists:
             raise sql_error("42710", f'extension "{node.name}" already exists')
         c.note(f'extension "{node.name}" already exists, skipping', "42710")
         return "CREATE EXTENSION"
     c.needs("extensions", node.pos)
-    c.apply([msgspec.structs.replace(database, extensions=(*database.extensions, node.name))])
+    version = available.versions[-1] if node.version is None else node.version
+    if version not in available.versions:
+        message = (
+            f'extension "{node.name}" has no installation script nor update path for version "{version}"'
+        )
+        raise sql_error("22023", message)
+    schema = node.schema or next((s for s in c.info.effective_path(c.catalog) if s != c.info.temporary), None)
+    if schema is None:
+        raise sql_error("3F000", "no schema has been selected to create in")
+    place = c.info.database_id, _schema_id(c, schema)
+    c.apply(
+        [c.owned(ExtensionDesc(await allocate_ids(c.kv, 1), *place, node.name, version, available.comment))]
+    )
     return "CREATE EXTENSION"
 
 
-def drop_extensions(c: DdlContext, node: ast.Drop) -> str:
-    database = c.database
-    left = list(database.extensions)
-    for name in node.names:
-        if name.name == PLPGSQL:
-            raise FeatureNotSupportedError("the extension plpgsql cannot be dropped", position=name.pos)
-        if name.name in left:
-            left.remove(name.name)
-        elif node.if_exists:
-            c.note(f'extension "{name.name}" does not exist, skipping')
-        else:
-            raise sql_error("42704", f'extension "{name.name}" does not exist')
-    if len(left) < len(database.extensions):
-        comments = tuple(one for one in database.extension_comments if one[0] in (*left, PLPGSQL))
-        c.apply([replace(database, extensions=tuple(left), extension_comments=comments)])
-    return "DROP EXTENSION"
-
-
-def comment_extension(c: DdlContext, name: str, text: str) -> None:
-    if name not in (*c.database.extensions, PLPGSQL):
-        raise sql_error("42704", f'extension "{name}" does not exist')
-    if c.kv.version_in_use < Since.DATABASE_DETAILS:
-        c.warn("comments on extensions are not stored before all members of the cluster run this release")
+async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
+    found = find_extension(c, node.name)
+    assert found is not None
+    versions = EXTENSIONS[found.name].versions
+    version = versions[-1] if node.version is None else node.version
+    if version == found.version:
+        c.note(f'version "{version}" of extension "{found.name}" is already installed')
+    elif version in versions[versions.index(found.version) :]:
+        c.apply([replace(found, version=version)])
     else:
-        comments = dict(c.database.extension_comments) | {name: text}
-        c.apply([replace(c.database, extension_comments=tuple(one for one in comments.items() if one[1]))])
+        path = f'from version "{found.version}" to version "{version}"'
+        raise sql_error("22023", f'extension "{found.name}" has no update path {path}')
+    return "ALTER EXTENSION"
+
+
+def move_extension(c: DdlContext, node: ast.Rename) -> None:
+    """Run ALTER EXTENSION … SET SCHEMA."""
+    found, schema_id = find_extension(c, node.name), _schema_id(c, node.new)
+    assert found is not None
+    if found.name == PLPGSQL.name and schema_id != found.schema_id:
+        raise FeatureNotSupportedError(f'extension "{found.name}" does not support SET SCHEMA')
+    if schema_id != found.schema_id:
+        c.needs("extensions outside the schema public", node.pos, Since.EXTENSION_OBJECTS)
+        c.apply([replace(found, schema_id=schema_id)])
+
+
+async def comment_extension(c: DdlContext, name: ast.Name, text: str) -> None:
+    found = find_extension(c, name)
+    assert found is not None
+    if text != found.comment:
+        stored_id = await allocate_ids(c.kv, 1) if found.id == PLPGSQL.id else found.id
+        c.apply([replace(found, id=stored_id, comment=text)])

@@ -5,6 +5,8 @@ loaded. While older nodes may be members, `write_texts` stores each DDL's change
 use, `migrate` replaces all texts by their trees in one transaction, so a crash leaves either form whole.
 
 A text that does not bind is kept as it is. Using its object fails, and no other object is affected.
+
+Those versions store an extension as a name in its database's descriptor. The same three steps convert such names.
 """
 
 from __future__ import annotations
@@ -21,13 +23,16 @@ from txndb.errors import TxndbError
 from txndb.sql.binder.dml import assign, next_value
 from txndb.sql.binder.printing import body_statements, definition_sql, view_sql
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.definitions import Definition, Node, transformed
 from txndb.sql.catalog.dependencies import STORED_AS_TEXT, definitions_in, with_definitions
 from txndb.sql.catalog.descriptors import (
+    PUBLIC_SCHEMA_ID,
     ArgumentDesc,
     CheckDesc,
     ColumnDesc,
+    DatabaseDesc,
     Descriptor,
+    ExtensionDesc,
     FunctionDesc,
     PolicyDesc,
     TableDesc,
@@ -53,6 +58,7 @@ from txndb.sql.ddl.definitions import (
     row_binder,
     unlocated,
 )
+from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.parse import ast, parse, parse_one
 from txndb.sql.parse.walk import transform_tree
 from txndb.sql.types.context import EvalContext
@@ -61,6 +67,8 @@ from txndb.txn.api import ReadView
 from txndb.versions import Since
 
 _PUBLIC: Final = ("public",)
+_LISTED_IDS: Final = 1 << 29
+"""A listed extension has an id from here on, which every node computes alike. The id counter never gets this far."""
 
 
 class _TextContext(BindContext):
@@ -148,10 +156,53 @@ def _unresolved_count(found: Descriptor) -> int:
     return sum(one.tree is None for one in definitions_in(found))
 
 
+def _listed_extension(database: DatabaseDesc, name: str) -> ExtensionDesc:
+    one = EXTENSIONS[name]
+    listed_id = _LISTED_IDS + 8 * database.id + one.id - PLPGSQL.id
+    return ExtensionDesc(
+        listed_id,
+        database.id,
+        PUBLIC_SCHEMA_ID,
+        name,
+        one.versions[-1],
+        one.comment,
+        database.owner_id,
+        listed=True,
+    )
+
+
+def _with_listed_extensions(catalog: Catalog) -> Catalog:
+    """Return a catalog with a descriptor for each extension that a database lists, and for no other listed one."""
+    plain = catalog.tracking(None)
+    wanted = [_listed_extension(one, name) for one in plain.databases() for name in one.extensions]
+    found = [one for one in plain.dependents(STORED_AS_TEXT) if isinstance(one, ExtensionDesc)]
+    return catalog if set(wanted) == set(found) else catalog.with_changes(wanted, [one.id for one in found])
+
+
+def _write_extension_lists(c: DdlContext, before: Catalog) -> None:
+    """Store the changed extensions as names in their databases, and warn of what a name cannot hold."""
+    for old, new in c.catalog.changes_since(before):
+        if isinstance(one := new or old, ExtensionDesc):
+            c.apply([], [one.id])
+            if isinstance(database := c.catalog.descriptors.get(one.database_id), DatabaseDesc):
+                names = tuple(name for name in database.extensions if name != one.name)
+                is_listed = new is not None and one.name != PLPGSQL.name
+                c.apply([replace(database, extensions=names + (one.name,) * is_listed)])
+                listed = _listed_extension(database, one.name)
+                if new and replace(one, id=listed.id, owner_id=listed.owner_id, listed=True) != listed:
+                    c.warn(
+                        f'the schema, version and comment of extension "{one.name}" are not stored before all members'
+                        " of the cluster run this release"
+                    )
+    c.catalog = _with_listed_extensions(c.catalog)
+
+
 async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catalog | None = None) -> Catalog:
     """Bind the texts of a catalog that was just loaded. What it shares with `known` has been bound before, and is
     bound again only if an object that it uses has changed: an older node may have given the name another meaning."""
     changes = loaded.changes_since(known or Catalog(0, ()))
+    if any(isinstance(old or new, DatabaseDesc | ExtensionDesc) for old, new in changes):
+        loaded = _with_listed_extensions(loaded)
     stale = {new.id: new for _, new in changes if new is not None}
     if needs_migration(loaded):
         stale |= {one.id: one for old, _ in changes if old for one in loaded.dependents(old.id)}
@@ -177,6 +228,18 @@ async def load_resolved(
     return await resolve_catalog(virtual, await load_catalog(view, version, known), known)
 
 
+def _with_plain_operators(_: object, __: str, one: Definition) -> Definition:
+    """The older releases do not read OPERATOR(public.=), and find an extension's operator without it."""
+
+    def change(tree: Node) -> Node:
+        match tree:
+            case Node(kind="member", fields=(_, Node() as inner)) if inner.kind != "call":
+                return inner
+        return tree
+
+    return Definition(one.tree and transformed(one.tree, change), one.references, one.text)
+
+
 def _with_texts(c: DdlContext, owner: Any) -> Descriptor:
     """Return an object as the older releases store it."""
     catalog = c.catalog.tracking(None)
@@ -186,20 +249,20 @@ def _with_texts(c: DdlContext, owner: Any) -> Descriptor:
 
     def with_text(part: Any, field: str, one: Definition) -> Definition:
         if field == "query":
-            text = view_sql(context, owner)
+            text = view_sql(context, with_definitions(owner, _with_plain_operators))
         elif field == "sql_body":
-            text = "; ".join(body_statements(context, owner))
+            text = "; ".join(body_statements(context, with_definitions(owner, _with_plain_operators)))
         elif getattr(part, "sequence_id", 0) and one.tree == next_value(part.sequence_id).tree:
             text = _serial_text(catalog, part)
         else:
-            text = definition_sql(context, one, owner)
+            text = definition_sql(context, _with_plain_operators(part, field, one), owner)
         if one.tree and text != one.text:
             with unlocated():  # the printed text can be nested deeper than the parser allows
                 parse(text if field in ("query", "sql_body") else f"SELECT {text}")
         return Definition(one.tree, one.references, text or " ")
 
     def uses(*definitions: Definition | None) -> tuple[int, ...]:
-        return tuple(sorted({r.object_id for one in definitions if one for r in one.references} - {0}))
+        return tuple(sorted({used for one in definitions if one for used in one.used_ids}))
 
     made = with_definitions(owner, with_text)
     if isinstance(made, TableDesc):
@@ -239,6 +302,8 @@ def write_texts(c: DdlContext, before: Catalog) -> None:
 
 
 def _without_texts(owner: Any) -> Descriptor:
+    if isinstance(owner, ExtensionDesc):
+        return replace(owner, listed=False)
     made = with_definitions(
         owner, lambda _, __, one: Definition(one.tree, one.references) if one.tree else one
     )
@@ -264,6 +329,8 @@ def migrate(c: DdlContext) -> None:
     """Replace every text that binds by its tree, and warn of the others."""
     c.apply(list(map(_without_texts, c.catalog.dependents(STORED_AS_TEXT))))
     for found in c.catalog.descriptors.values():
+        if isinstance(found, DatabaseDesc) and found.extensions:
+            c.apply([replace(found, extensions=())])
         for one in definitions_in(found):
             if one.tree is None:
                 c.warn(f'a definition of "{found.name}" is no longer valid, and is kept as text: {one.text}')
@@ -272,8 +339,9 @@ def migrate(c: DdlContext) -> None:
 def store_changes(c: DdlContext, before: Catalog) -> None:
     """End a DDL statement by giving the catalog the form that the cluster's version asks for."""
     if c.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
+        _write_extension_lists(c, before)
         write_texts(c, before)
-    elif needs_migration(c.catalog):
+    elif needs_migration(c.catalog) or needs_migration(before):
         migrate(c)
     else:
         for old, new in c.catalog.changes_since(before):

@@ -38,7 +38,7 @@ def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
         case "DATABASE":
             return c.catalog.database(name.name)
         case "EXTENSION":
-            return c.database
+            return c.catalog.extension(here, name.name)
     schemas = (c.catalog.schema(one, here) for one in c.info.schemas_to_search(c.catalog, name.schema))
     return next(filter(None, (c.catalog.type(here, name.name, one.id) for one in schemas if one)), None)
 

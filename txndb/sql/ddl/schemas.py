@@ -25,7 +25,7 @@ from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.extensions import comment_extension
+from txndb.sql.ddl.extensions import comment_extension, move_extension
 from txndb.sql.ddl.lookup import must_be_here, schema_id_of
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.roles import find_role
@@ -109,6 +109,9 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
     tag = f"ALTER {node.kind}"
     if node.kind == "SCHEMA":
         _rename_schema(c, node)
+        return tag
+    if node.kind == "EXTENSION":
+        move_extension(c, node)
         return tag
     if node.kind in ("TYPE", "DOMAIN"):
         await _rename_type(c, node)
@@ -200,7 +203,7 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
     text = node.text or ""
     match node.kind:
         case "EXTENSION":
-            comment_extension(c, node.name.name, text)
+            await comment_extension(c, node.name, text)
         case "CONSTRAINT":
             c.apply([_comment_constraint(c, node, text)])
         case "COLUMN":

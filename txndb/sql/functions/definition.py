@@ -88,7 +88,7 @@ class Builtin:
     """The type of further arguments, of which there must be at least `min_variadic`."""
     min_variadic: int = 1
     extension: str = ""
-    """The extension that provides it in PostgreSQL."""
+    """The extension that it is a member of. The registry sets it for overloads that take an extension's type."""
 
     @property
     def args(self) -> tuple[int, ...]:

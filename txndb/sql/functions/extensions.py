@@ -1,4 +1,4 @@
-"""The functions and operators of the extensions citext, pg_trgm, pgcrypto and uuid-ossp, and gen_random_uuid."""
+"""The available extensions, with their functions and operators."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import hmac
 import re
 import uuid
 from array import array
-from collections.abc import Callable, Iterator
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -143,8 +143,46 @@ def _uuid_ossp() -> Iterator[Builtin]:
     yield Function("uuid_ns_x500", (), UUID, lambda: uuid.NAMESPACE_X500.bytes)
 
 
-_EXTENSIONS: Final = {"citext": _citext, "pg_trgm": _pg_trgm, "pgcrypto": _pgcrypto, "uuid-ossp": _uuid_ossp}
+@dataclass(frozen=True)
+class Extension:
+    """An extension that CREATE EXTENSION can install. Its members are built in, and work without being installed."""
+
+    name: str
+    id: int
+    """Objects that use a member depend on this id, whether or not the extension is installed. Definitions store it."""
+    versions: tuple[str, ...]
+    """The versions that PostgreSQL 15 can install. The last is the default, and all have the same members here."""
+    comment: str
+    members: Callable[[], Iterable[Builtin]] = tuple
+
+
+PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")
+_AVAILABLE: Final = (
+    PLPGSQL,
+    Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto),
+    Extension("uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", _uuid_ossp),
+    Extension(
+        "citext", 13566, ("1.4", "1.5", "1.6"), "data type for case-insensitive character strings", _citext
+    ),
+    Extension(
+        "pg_trgm",
+        13567,
+        ("1.3", "1.4", "1.5", "1.6"),
+        "text similarity measurement and index searching based on trigrams",
+        _pg_trgm,
+    ),
+    Extension(
+        "btree_gist",
+        13568,
+        ("1.2", "1.3", "1.4", "1.5", "1.6", "1.7"),
+        "support for indexing common datatypes in GiST",
+    ),
+)
+EXTENSIONS: Final = {one.name: one for one in _AVAILABLE}
+EXTENSIONS_BY_ID: Final = {one.id: one for one in _AVAILABLE}
+CLASS_EXTENSIONS: Final = {"gin_trgm_ops": "pg_trgm"}
+"""The extension of each operator class that belongs to one."""
 BUILTINS: Final[tuple[Builtin, ...]] = (
-    *(replace(one, extension=name) for name, declare in _EXTENSIONS.items() for one in declare()),
+    *(replace(member, extension=one.name) for one in _AVAILABLE for member in one.members()),
     Function("gen_random_uuid", (), UUID, _uuid_v4, needs="rand"),
 )

@@ -27,7 +27,7 @@ from txndb.sql.functions import (
     text_search,
 )
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, SetFunction
-from txndb.sql.types.builtin import DEFINITIONS
+from txndb.sql.types.builtin import type_extension
 
 B = TypeVar("B", bound=Builtin)
 
@@ -69,6 +69,8 @@ def _by_name(kind: type[B]) -> dict[str, list[B]]:
             continue
         if isinstance(declared, Function) and declared.needs:
             declared = replace(declared, volatility=volatility_of(declared, declared.needs))
+        if declared.args and (extension := type_extension(declared.args[0])):
+            declared = replace(declared, extension=extension)
         assert isinstance(declared, kind)
         types = declared.arg_types
         for name in (declared.name, *declared.aliases):
@@ -86,11 +88,18 @@ AGGREGATES: Final = _by_name(Aggregate)
 
 ORDERED_SETS: Final = frozenset(name for name, overloads in AGGREGATES.items() if overloads[0].ordered_set)
 PARAMETERS: Final = {one.name: one.parameters for one in _DECLARED if one.parameters}
+FUNCTION_EXTENSIONS: Final = {"gen_random_uuid": "pgcrypto"} | {
+    one.name: one.extension
+    for table in (FUNCTIONS, SET_FUNCTIONS, AGGREGATES)
+    for overloads in table.values()
+    for one in overloads
+    if one.extension
+}
+"""The extension that has a function of each name. pg_catalog has some of these names too."""
 EXTENSION_NAMES: Final = frozenset(
-    [name for name, overloads in FUNCTIONS.items() if all(one.extension for one in overloads)]
-    + [definition.name for definition in DEFINITIONS.values() if definition.extension]
+    name for name, found in FUNCTIONS.items() if all(one.extension for one in found)
 )
-"""The names of functions and types that only extensions provide. A dump qualifies them with the schema public."""
+"""The names of the functions that only an extension has."""
 
 
 def function_exists(name: str) -> bool:

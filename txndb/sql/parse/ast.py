@@ -31,6 +31,7 @@ from txndb.sql.parse.objecttree import (
     Refresh,
     Rename,
     SequenceOptions,
+    UpdateExtension,
 )
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.querytree import (
@@ -80,7 +81,9 @@ from txndb.sql.parse.querytree import (
     Node,
     Not,
     OnConflict,
+    Operation,
     Param,
+    Qualifiable,
     QuantifiedArray,
     QuantifiedSubquery,
     Query,
@@ -203,10 +206,12 @@ __all__ = [
     "NotNull",
     "Notify",
     "OnConflict",
+    "Operation",
     "Owner",
     "Param",
     "Prepare",
     "PrimaryKey",
+    "Qualifiable",
     "QuantifiedArray",
     "QuantifiedSubquery",
     "Query",
@@ -255,6 +260,7 @@ __all__ = [
     "Unary",
     "Unique",
     "Update",
+    "UpdateExtension",
     "UtilityOption",
     "Vacuum",
     "VacuumTarget",

@@ -38,6 +38,10 @@ def deparse_element(expr: ast.Expr, *, pretty: bool = False) -> str:
     return text if isinstance(expr, ast.ColumnRef | ast.FunctionCall) else f"({text})"
 
 
+def _operator(n: ast.Operation) -> str:
+    return f"OPERATOR({quote_ident(n.schema)}.{n.op})" if n.schema else n.op
+
+
 def _dotted(parts: Iterable[str]) -> str:
     return ".".join(map(quote_ident, parts))
 
@@ -73,9 +77,9 @@ class _Deparser:
         sql, no = self.sql, "NOT " * getattr(n, "negated", False)
         match n:
             case ast.Binary():
-                level = _PRECEDENCE.get(n.op, _OTHER)
+                level = _PRECEDENCE.get(op := _operator(n), _OTHER)
                 left, right = (level - (level >= _SUM), level) if level != _OTHER else (_PRODUCT, _PRODUCT)
-                return f"{sql(n.left, left)} {n.op} {sql(n.right, right)}", level
+                return f"{sql(n.left, left)} {op} {sql(n.right, right)}", level
             case ast.Unary():
                 return f"{n.op} {sql(n.arg, _PRIMARY)}", _OTHER
             case ast.BoolOp():
@@ -99,7 +103,10 @@ class _Deparser:
                 return f"{sql(n.arg, _LIKE)} {no}IN ({sql(n.query)})", _LIKE
             case ast.QuantifiedArray() | ast.QuantifiedSubquery():
                 right_side = n.array if isinstance(n, ast.QuantifiedArray) else n.query
-                return f"{sql(n.left, _PRIMARY)} {n.op} {n.quantifier} ({sql(right_side)})", _COMPARISON
+                return (
+                    f"{sql(n.left, _PRIMARY)} {_operator(n)} {n.quantifier} ({sql(right_side)})",
+                    _COMPARISON,
+                )
             case ast.Collate():
                 return f"{sql(n.arg, _PRIMARY)} COLLATE {_dotted(n.collation.parts)}", _OTHER
         return None

@@ -19,8 +19,19 @@ class CreateSchema(Statement, frozen=True, eq=False):
 
 
 class CreateExtension(Statement, frozen=True, eq=False):
+    """CREATE EXTENSION. CASCADE is not recorded, because no available extension requires another."""
+
     name: str
     if_not_exists: bool = False
+    schema: str | None = None
+    version: str | None = None
+
+
+class UpdateExtension(Statement, frozen=True, eq=False):
+    """ALTER EXTENSION … UPDATE [TO `version`]."""
+
+    name: Name
+    version: str | None
 
 
 class CreateEnum(Statement, frozen=True, eq=False):
@@ -109,7 +120,7 @@ class AlterSequence(Statement, frozen=True, eq=False):
 class Rename(Statement, frozen=True, eq=False):
     """ALTER … RENAME TO for objects other than tables, or with `schema` ALTER … SET SCHEMA, also for tables."""
 
-    kind: Lit["TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "SCHEMA", "TYPE", "DOMAIN"]
+    kind: Lit["TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "SCHEMA", "TYPE", "DOMAIN", "EXTENSION"]
     name: Name
     new: str
     schema: bool = False

@@ -36,7 +36,9 @@ _SUPPORTED_OBJECTS: Final = {
     "drop": words(
         "table index database sequence schema view materialized type domain extension role user group policy owned"
     ),
-    "alter": words("role user group policy default table index sequence schema view materialized type"),
+    "alter": words(
+        "role user group policy default table index sequence schema view materialized type extension"
+    ),
 }
 _TWO_WORDS: Final = words(
     """access event foreign materialized operator text user default large procedural trusted"""

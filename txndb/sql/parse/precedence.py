@@ -39,6 +39,7 @@ class Infix(NamedTuple):
     op: str
     level: int
     pos: int
+    schema: str = ""
 
 
 class Postfix(NamedTuple):
@@ -195,7 +196,7 @@ def _binary(op: Infix, left: ast.Expr, right: ast.Expr) -> ast.Expr:
         return ast.IsDistinct(left, right, op.op == "IS NOT DISTINCT FROM", pos=op.pos)
     if op.level == AT:
         return ast.FunctionCall(("timezone",), (right, left), pos=op.pos)
-    return ast.Binary(op.op, left, right, pos=op.pos)
+    return ast.Binary(op.op, left, right, schema=op.schema, pos=op.pos)
 
 
 def _prefix(op: Prefix, argument: ast.Expr) -> ast.Expr:

@@ -143,7 +143,13 @@ class Unary(Expr, frozen=True, eq=False):
     arg: Expr
 
 
-class Binary(Expr, frozen=True, eq=False):
+class Qualifiable(Expr, frozen=True, eq=False, kw_only=True):
+    """An expression with an infix operator. `schema` is that of OPERATOR(schema.op), unless it is pg_catalog."""
+
+    schema: str = ""
+
+
+class Binary(Qualifiable, frozen=True, eq=False):
     """A binary operator: arithmetic, comparison (`<>` also for `!=`), `||`, `~*`, `->>`, …"""
 
     op: str
@@ -209,7 +215,7 @@ class InSubquery(Expr, frozen=True, eq=False):
     negated: bool = False
 
 
-class QuantifiedArray(Expr, frozen=True, eq=False):
+class QuantifiedArray(Qualifiable, frozen=True, eq=False):
     """`left op ANY (array)`, `left op ALL (array)`; SOME is ANY. `op` may be LIKE, ILIKE, NOT LIKE, NOT ILIKE."""
 
     op: str
@@ -218,11 +224,14 @@ class QuantifiedArray(Expr, frozen=True, eq=False):
     array: Expr
 
 
-class QuantifiedSubquery(Expr, frozen=True, eq=False):
+class QuantifiedSubquery(Qualifiable, frozen=True, eq=False):
     op: str
     quantifier: Lit["ANY", "ALL"]
     left: Expr
     query: Query
+
+
+Operation = Binary | QuantifiedArray | QuantifiedSubquery
 
 
 class Exists(Expr, frozen=True, eq=False):

@@ -26,6 +26,7 @@ from txndb.sql.system import (
     comments,
     dependencies,
     domains,
+    extensions,
     information_schema,
     information_schema_acl,
     information_schema_usage,
@@ -58,7 +59,6 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_constraint": domains.pg_constraint,
     "pg_database": objects.pg_database,
     "pg_db_role_setting": objects.pg_db_role_setting,
-    "pg_depend": dependencies.pg_depend,
     "pg_rewrite": dependencies.pg_rewrite,
     "pg_description": comments.pg_description,
     "pg_index": objects.pg_index,
@@ -109,8 +109,6 @@ _SESSION_MAKERS: Final[dict[str, Maker]] = {
     "pg_sequences": views.pg_sequences,
     "pg_settings": views.pg_settings,
     "pg_prepared_statements": views.pg_prepared_statements,
-    "pg_extension": views.pg_extension,
-    "pg_available_extensions": views.pg_available_extensions,
     **activity.MAKERS,
 }
 
@@ -128,13 +126,15 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
     builtins = Builtins(Function(0, f.name, f.arg_oids, f.result_oid, "f", f.strict, "s") for f in functions)
-    makers = {
+    makers: dict[str, Maker] = {
         **_MAKERS,
         **roles.MAKERS,
+        **extensions.MAKERS,
         **information_schema_acl.MAKERS,
         **information_schema_usage.MAKERS,
         "pg_aggregate": lambda view: (*builtins.pg_aggregate(view), *stored_aggregates(builtins, view)),
-        "pg_proc": stored_procs,
+        "pg_proc": lambda view: (*builtins.pg_proc(view), *stored_procs(view)),
+        "pg_depend": partial(dependencies.pg_depend, builtins),
         "pg_type": builtins.pg_type,
     }
     relations = read_relations()

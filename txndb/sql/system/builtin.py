@@ -16,12 +16,23 @@ from typing import Final
 import msgspec
 
 from txndb.sql.binder.printing import definition_sql
-from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
-from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID
+from txndb.sql.catalog.descriptors import (
+    INDEX_METHODS,
+    PG_CATALOG_OID,
+    ROOT_ROLE_ID,
+    ArgumentDesc,
+    SequenceDesc,
+    TypeDesc,
+)
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
+from txndb.sql.functions.definition import Operator
+from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS
+from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View
 from txndb.sql.system.roles import acl_texts
+from txndb.sql.types.builtin import type_extension
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
     MULTIRANGES,
@@ -35,7 +46,6 @@ from txndb.sql.types.core import (
 _TYPES: Final = Path(__file__).with_name("types.tables")
 INTERNAL: Final = 12
 _HASHED_OIDS: Final = range(6400, 13500)
-_FIRST_OPERATOR: Final = 14000
 _FIRST_CAST: Final = 14000
 _CSTRING: Final = 2275
 _INTERNAL: Final = 2281
@@ -141,6 +151,7 @@ class Function(msgspec.Struct, frozen=True):
     volatility: str = "i"
     variadic: int = 0
     returns_set: bool = False
+    extension: str = ""
 
 
 def _registered_functions() -> Iterator[Function]:
@@ -149,10 +160,19 @@ def _registered_functions() -> Iterator[Function]:
             variadic = f.variadic.oid if f.variadic else 0
             args = (*f.args, variadic) if variadic else f.args
             yield Function(
-                0, f.name, args, f.result.oid, "f", f.strict, f.volatility, variadic, table is SET_FUNCTIONS
+                0,
+                f.name,
+                args,
+                f.result.oid,
+                "f",
+                f.strict,
+                f.volatility,
+                variadic,
+                table is SET_FUNCTIONS,
+                f.extension,
             )
     for a in chain.from_iterable(AGGREGATES.values()):
-        yield Function(0, a.name, a.args, a.result.oid, "a", False)
+        yield Function(0, a.name, a.args, a.result.oid, "a", False, extension=a.extension)
 
 
 def _type_functions() -> Iterator[Function]:
@@ -164,7 +184,7 @@ def _type_functions() -> Iterator[Function]:
         results = (facts.oid, _CSTRING, facts.oid, 17, 23, _CSTRING, _INTERNAL)
         for name, given, result in zip(facts.functions, args, results, strict=True):
             if name != "-":
-                yield Function(0, name, given, result)
+                yield Function(0, name, given, result, extension=type_extension(facts.oid))
 
 
 @lru_cache(maxsize=1)
@@ -209,12 +229,13 @@ class Builtins:
         found = self.by_name.get(name)
         return found[0].oid if found else 0
 
-    def pg_proc(self) -> Iterator[Row]:
-        for f in self.functions:
+    def pg_proc(self, view: View | None = None) -> Iterator[Row]:
+        """List the functions of pg_catalog, or with a view those of extensions, whose schemas it determines."""
+        for f in (f for f in self.functions if bool(f.extension) == bool(view)):
             yield {
                 "oid": f.oid,
                 "proname": f.name,
-                "pronamespace": PG_CATALOG_OID,
+                "pronamespace": member_namespace(view, f.extension) if view else PG_CATALOG_OID,
                 "proowner": ROOT_ROLE_ID,
                 "prolang": INTERNAL,
                 "procost": 1.0,
@@ -245,7 +266,7 @@ class Builtins:
             yield {
                 "oid": f.oid,
                 "typname": f.name,
-                "typnamespace": PG_CATALOG_OID,
+                "typnamespace": member_namespace(view, type_extension(f.oid)),
                 "typowner": ROOT_ROLE_ID,
                 "typlen": f.length,
                 "typbyval": f.by_value,
@@ -384,13 +405,23 @@ def pg_enum(view: View) -> Iterator[Row]:
             }
 
 
+def operator_oid(operator: Operator) -> int:
+    """Return an oid that depends only on the operator's symbol and operand types."""
+    return _hashed_oid(f"{operator.name}{operator.args}")
+
+
+def _hashed_oid(signature: str) -> int:
+    """Return an oid for a row that is never stored. It is above those of all stored objects and their types."""
+    return 1 << 31 | zlib.crc32(signature.encode()) >> 1
+
+
 def pg_operator(view: View) -> Iterator[Row]:
-    rows = [(name, row.args, row.result.oid) for name, overloads in OPERATORS.items() for row in overloads]
-    for at, (name, args, result) in enumerate(sorted(rows)):
+    for operator in chain.from_iterable(OPERATORS.values()):
+        args, result = operator.args, operator.result.oid
         yield {
-            "oid": _FIRST_OPERATOR + at,
-            "oprname": name,
-            "oprnamespace": PG_CATALOG_OID,
+            "oid": operator_oid(operator),
+            "oprname": operator.name,
+            "oprnamespace": member_namespace(view, operator.extension),
             "oprowner": ROOT_ROLE_ID,
             "oprkind": "b" if len(args) == 2 else "l",
             "oprleft": args[0] if len(args) == 2 else 0,
@@ -433,7 +464,7 @@ def pg_opclass(view: View) -> Iterator[Row]:
             "oid": oid,
             "opcmethod": INDEX_METHODS[method],
             "opcname": name,
-            "opcnamespace": PG_CATALOG_OID,
+            "opcnamespace": member_namespace(view, CLASS_EXTENSIONS.get(name, "")),
             "opcowner": ROOT_ROLE_ID,
             "opcfamily": family,
             "opcintype": type_oid,

@@ -12,11 +12,11 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.system.dependencies import PG_PROC, PG_TYPE
 from txndb.sql.system.domains import domain_checks
+from txndb.sql.system.extensions import PG_EXTENSION, extension_oid
 from txndb.sql.system.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import PG_POLICY
 from txndb.sql.system.statistics import PG_STATISTIC_EXT
-from txndb.sql.system.views import extension_oid
 
 PG_NAMESPACE: Final = 2615
 PG_DATABASE: Final = 1262
@@ -29,7 +29,7 @@ _SYSTEM_CATALOGS: Final = {
     "pg_proc": PG_PROC,
     "pg_statistic_ext": PG_STATISTIC_EXT,
     "pg_trigger": 2620,
-    "pg_extension": 3079,
+    "pg_extension": PG_EXTENSION,
     "pg_policy": PG_POLICY,
 }
 
@@ -61,8 +61,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
         yield (PG_CONSTRAINT, oid, 0), check.comment
     for function in catalog.functions(database_id):
         yield (PG_PROC, function.id, 0), function.comment
-    for name, text in getattr(catalog.by_id(database_id), "extension_comments", ()):
-        yield (_SYSTEM_CATALOGS["pg_extension"], extension_oid(name), 0), text
+    for extension in catalog.extensions(database_id):
+        yield (PG_EXTENSION, extension_oid(extension), 0), extension.comment
     for schema in catalog.schemas(database_id):
         # Without PostgreSQL's default comment on public, restoring a dump there would remove it.
         yield (

@@ -7,6 +7,7 @@ from typing import Any, Final, cast
 
 from txndb.sql.catalog.dependencies import Address, edges_of
 from txndb.sql.catalog.descriptors import (
+    PG_CATALOG_OID,
     ColumnDesc,
     FunctionDesc,
     SequenceDesc,
@@ -15,6 +16,10 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.functions.extensions import CLASS_EXTENSIONS, EXTENSIONS
+from txndb.sql.functions.registry import OPERATORS
+from txndb.sql.system.builtin import INVERTED_CLASSES, LANGUAGES, Builtins, operator_oid
+from txndb.sql.system.extensions import PG_EXTENSION, extension_oid
 from txndb.sql.system.objects import (
     PG_ATTRDEF,
     PG_CLASS,
@@ -26,9 +31,10 @@ from txndb.sql.system.objects import (
 from txndb.sql.system.relations import Row, View, handle
 from txndb.sql.system.roles import PG_POLICY
 from txndb.sql.system.statistics import PG_STATISTIC_EXT
+from txndb.sql.types.builtin import DEFINITIONS
 
 PG_TYPE, PG_PROC, PG_NAMESPACE, PG_REWRITE = 1247, 1255, 2615, 2618
-PG_TRIGGER = 2620
+PG_TRIGGER, PG_OPERATOR, PG_OPCLASS, PG_LANGUAGE = 2620, 2617, 2616, 2612
 _CATALOGS: Final = {
     "rule": PG_REWRITE,
     "foreign key": PG_CONSTRAINT,
@@ -94,9 +100,30 @@ def _row(source: tuple[int, int, int], target: tuple[int, int, int], kind: str) 
     return dict(zip(names, (*source, *target, kind), strict=True))
 
 
-def pg_depend(view: View) -> Iterator[Row]:
+def _members(builtins: Builtins) -> Iterator[tuple[str, int, int]]:
+    """Yield the extension, the system catalog and the oid of each built-in object that can belong to an extension."""
+    yield "plpgsql", PG_LANGUAGE, LANGUAGES["plpgsql"]
+    yield from ((one.extension, PG_PROC, one.oid) for one in builtins.functions)
+    yield from ((one.extension, PG_TYPE, one.oid) for one in DEFINITIONS.values())
+    yield from (
+        (one.extension, PG_OPERATOR, operator_oid(one)) for found in OPERATORS.values() for one in found
+    )
+    yield from (
+        (extension, PG_OPCLASS, INVERTED_CLASSES[name][0]) for name, extension in CLASS_EXTENSIONS.items()
+    )
+
+
+def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
     """List the edges of the dependency graph, and the internal dependencies that PostgreSQL has besides."""
     catalog, here = view.catalog, view.info.database_id
+    installed = {}
+    for extension in catalog.extensions(here):
+        installed[EXTENSIONS[extension.name].id] = own = PG_EXTENSION, extension_oid(extension), 0
+        if extension.schema_id != PG_CATALOG_OID:
+            yield _row(own, (PG_NAMESPACE, extension.schema_id, 0), "n")
+    for name, class_id, oid in _members(builtins):
+        if name and EXTENSIONS[name].id in installed:
+            yield _row((class_id, oid, 0), installed[EXTENSIONS[name].id], "e")
     for found in (*catalog.relations(here), *catalog.types(here), *catalog.functions(here)):
         own = _located(catalog, Address(found.id))
         yield _row(own, (PG_NAMESPACE, found.schema_id, 0), "n")
@@ -110,9 +137,11 @@ def pg_depend(view: View) -> Iterator[Row]:
         for source, target, automatic in dict.fromkeys(edges_of(found)):
             if source.part == "default" and not has_default(_column(found, source.key)):
                 continue
+            if target.object_id in installed:
+                yield _row(_located(catalog, source), installed[target.object_id], "n")
             if (
                 target.object_id not in catalog.descriptors
-            ):  # a constant gave the oid of another database's object
+            ):  # an extension, or a constant's object in another database
                 continue
             is_identity = (
                 isinstance(found, SequenceDesc) and _column(catalog.by_id(target[0]), target.key).identity

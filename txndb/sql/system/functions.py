@@ -16,6 +16,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.acl.lists import item_text
 from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable
@@ -23,6 +24,7 @@ from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.comments import comment_functions
 from txndb.sql.system.domains import domain_checks
+from txndb.sql.system.extensions import available_extensions
 from txndb.sql.system.objects import (
     BOUND_OF,
     SCHEMA_OIDS,
@@ -39,8 +41,6 @@ from txndb.sql.system.partitions import bound_definition, partition_functions
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.statistics import statistics_functions
 from txndb.sql.system.triggers import trigger_definition
-from txndb.sql.system.views import available_extensions
-from txndb.sql.types.builtin import CITEXT, CITEXTS
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import USER_TYPES, format_type
 from txndb.sql.types.numeric import decimals
@@ -427,7 +427,7 @@ def _described() -> Rows:
     yield f("pg_table_is_visible", (_OID,), _BOOL, table_is_visible)
     yield f("pg_type_is_visible", (_OID,), _BOOL, type_is_visible)
     yield f("acldefault", (18, _OID), 1034, _default_acl)
-    for kind in ("function", "operator", "opclass", "opfamily", "collation", "conversion"):
+    for kind in ("operator", "opclass", "opfamily", "collation", "conversion"):
         yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
     for kind in ("statistics_obj", "ts_config", "ts_dict", "ts_parser", "ts_template"):
         yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
@@ -436,11 +436,8 @@ def _described() -> Rows:
 def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -> str | None:
     if oid is None:
         return None
-    if oid in (CITEXT, CITEXTS) and "public" not in context.info.search_path:
-        return "public." + format_type(
-            oid
-        )  # PostgreSQL has it there, and a dump may be restored into PostgreSQL
-    return (stored_type_name(context, oid) if oid >= USER_TYPES else None) or format_type(oid, typmod)
+    stored = stored_type_name(context, oid) if oid >= USER_TYPES else None
+    return stored or type_prefix(context, oid) + format_type(oid, typmod)
 
 
 def _publishable(context: CatalogContext, oid: int) -> bool | None:
@@ -591,7 +588,12 @@ def function_functions(builtins: Builtins) -> list[CatalogFunction]:
             part for part in (type_names(found.args[:-1]), f"VARIADIC {type_names(found.args[-1:])}") if part
         )
 
+    def is_visible(context: CatalogContext, oid: int) -> bool:
+        found = builtins.by_oid.get(oid)
+        return not (found and found.extension and function_qualifier(context, found.extension, found.name))
+
     return [
+        CatalogFunction("pg_function_is_visible", (_OID,), _BOOL, is_visible),
         CatalogFunction("pg_get_function_result", (_OID,), _TEXT, result),
         CatalogFunction("pg_get_function_arguments", (_OID,), _TEXT, arguments),
         CatalogFunction("pg_get_function_identity_arguments", (_OID,), _TEXT, arguments),

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, SequenceDesc, TableDesc, TypeDesc
+from txndb.sql.catalog.extensions import extension_schema
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.objects import (
     ACTION_NAMES,
     default_text,
@@ -21,6 +23,7 @@ from txndb.sql.system.objects import (
     sequence_type,
 )
 from txndb.sql.system.relations import Relation, Row, View
+from txndb.sql.types.builtin import type_extension
 from txndb.sql.types.core import USER_TYPES, character_length, find_type, format_type, type_owner
 from txndb.sql.types.datetime.interval import fields_of
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
@@ -178,6 +181,9 @@ def _stored_type(view: View, type_oid: int, domain_id: int = 0) -> dict[str, Any
             "domain_schema": schema_name(view, domain.schema_id),
             "domain_name": domain.name,
         }
+    if extension := type_extension(type_oid):
+        schema = extension_schema(CatalogContext(view.catalog, view.info), extension, "pg_catalog")
+        return {"data_type": "ARRAY" if type_oid % 2 else "USER-DEFINED", "udt_schema": schema}
     stored = view.catalog.by_id(type_owner(type_oid)) if type_oid >= USER_TYPES else None
     if not isinstance(stored, TypeDesc | TableDesc):
         return {}

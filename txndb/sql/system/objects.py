@@ -18,6 +18,7 @@ from txndb.sql.catalog.descriptors import (
     ALWAYS_NULL,
     FIRST_USER_ID,
     INDEX_METHODS,
+    PG_CATALOG_OID,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
     CheckDesc,
@@ -30,11 +31,13 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.extensions import member_prefix, type_prefix
 from txndb.sql.catalog.inheritance import parent_index, parents_with_check, parents_with_column
-from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, quote_identifier
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.builtin import (
     INVERTED_CLASSES,
@@ -316,7 +319,11 @@ def default_text(
     if definition is None or not has_default(column):
         return None
     text = definition_sql(context, definition, table, pretty)
-    return f"NULL::{format_type(column.type_oid, -1)}" if text == "NULL" else text
+    return (
+        f"NULL::{type_prefix(context, column.type_oid)}{format_type(column.type_oid, -1)}"
+        if text == "NULL"
+        else text
+    )
 
 
 def pg_attrdef(view: View) -> Iterator[Row]:
@@ -373,7 +380,7 @@ def index_definition(
     unique = "UNIQUE " if index.unique or (index.deferral and not index.operators) else ""
     keys = ", ".join(
         index_column(context, table, index, at, pretty)
-        + _class(index, at, "public" in context.info.search_path)
+        + _class(context, index, at)
         + (" DESC" if down else "")
         + _nulls(index, at)
         for at, down in enumerate(index.descending)
@@ -391,13 +398,11 @@ def index_definition(
     )
 
 
-def _class(index: IndexDesc, at: int, sees_public: bool) -> str:
-    """A column's operator class, if it is not its type's default; that of an extension is in public."""
-    if not index.opclasses or INVERTED_CLASSES[index.opclasses[at]][2]:
+def _class(context: CatalogContext, index: IndexDesc, at: int) -> str:
+    """Return a column's operator class, unless it is the default for its type."""
+    if not index.opclasses or INVERTED_CLASSES[name := index.opclasses[at]][2]:
         return ""
-    return (
-        " public." if index.opclasses[at] == "gin_trgm_ops" and not sees_public else " "
-    ) + index.opclasses[at]
+    return f" {member_prefix(context, CLASS_EXTENSIONS[name]) if name in CLASS_EXTENSIONS else ''}{name}"
 
 
 def _nulls(index: IndexDesc, at: int) -> str:

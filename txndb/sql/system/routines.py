@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from txndb.sql.binder.printing import body_statements, definition_sql
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, FunctionDesc
+from txndb.sql.catalog.extensions import type_prefix
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
@@ -144,8 +145,13 @@ def info_parameters(view: View) -> Iterator[Row]:
 # --- definitions
 
 
+def _type_name(context: CatalogContext, argument: ArgumentDesc) -> str:
+    prefix = type_prefix(context, argument_oid(context.catalog, argument))
+    return prefix + argument_type(context.catalog, argument, context.info.search_path)
+
+
 def _named(context: CatalogContext, argument: ArgumentDesc) -> str:
-    type_ = argument_type(context.catalog, argument, context.info.search_path)
+    type_ = _type_name(context, argument)
     return f"{quote_ident(argument.name)} {type_}" if argument.name else type_
 
 
@@ -165,7 +171,7 @@ def _arguments(context: CatalogContext, function: FunctionDesc, *, defaults: boo
 def _default(context: CatalogContext, argument: ArgumentDesc) -> str:
     text = definition_sql(context, argument.default or ALWAYS_NULL)
     if text == "NULL" and type_by_oid(argument.type_oid).category != "P":
-        return f"NULL::{argument_type(context.catalog, argument, context.info.search_path)}"
+        return f"NULL::{_type_name(context, argument)}"
     return text
 
 

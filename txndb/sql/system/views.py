@@ -9,8 +9,7 @@ from typing import Final
 from txndb.sql.binder.printing import view_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
-from txndb.sql.catalog.descriptors import EXTENSIONS, PLPGSQL, PUBLIC_SCHEMA_ID, ROOT_ROLE_ID
-from txndb.sql.catalog.names import PG_CATALOG_OID
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.system.objects import (
     index_definition,
     indexes_of,
@@ -18,9 +17,6 @@ from txndb.sql.system.objects import (
 )
 from txndb.sql.system.relations import Row, View
 
-PLPGSQL_OID: Final = 13_563
-FIRST_EXTENSION: Final = 16_400
-"""pg_dump takes those below 16,384 for part of every database."""
 _MEMORY: Final = re.compile(r"(\d+)(kB|MB|GB)\Z")
 _KILOBYTES: Final = {"kB": 1, "MB": 1 << 10, "GB": 1 << 20}
 
@@ -175,38 +171,6 @@ def pg_cursors(view: View) -> Iterator[Row]:
     columns = ("name", "statement", "is_holdable", "is_binary", "is_scrollable", "creation_time")
     for row in view.info.cursors():
         yield dict(zip(columns, row, strict=True))
-
-
-def extension_oid(name: str) -> int:
-    return PLPGSQL_OID if name == PLPGSQL else FIRST_EXTENSION + list(EXTENSIONS).index(name)
-
-
-def _installed(view: View) -> dict[str, str]:
-    database = view.catalog.database(view.info.database)
-    return {PLPGSQL: "1.0"} | {name: EXTENSIONS[name] for name in (database.extensions if database else ())}
-
-
-def pg_extension(view: View) -> Iterator[Row]:
-    """List the extensions that the database has."""
-    for name, version in _installed(view).items():
-        yield {
-            "oid": extension_oid(name),
-            "extname": name,
-            "extowner": ROOT_ROLE_ID,
-            "extnamespace": PG_CATALOG_OID if name == PLPGSQL else PUBLIC_SCHEMA_ID,
-            "extrelocatable": name != PLPGSQL,
-            "extversion": version,
-        }
-
-
-def available_extensions(_context: object = None) -> list[tuple[str, str, None]]:
-    """Return the rows of pg_available_extensions(): name, default version and comment."""
-    return [(name, version, None) for name, version in ({PLPGSQL: "1.0"} | EXTENSIONS).items()]
-
-
-def pg_available_extensions(view: View) -> Iterator[Row]:
-    for name, version, _ in available_extensions():
-        yield {"name": name, "default_version": version, "installed_version": _installed(view).get(name)}
 
 
 def pg_timezone_names(view: View) -> Iterator[Row]:

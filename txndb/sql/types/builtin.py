@@ -316,3 +316,13 @@ _ALL: Final = (
     *macaddr.TYPES,
 )
 DEFINITIONS: Final = {definition.oid: definition for definition in _ALL}
+TYPE_EXTENSIONS: Final = {one.name: one.extension for one in _ALL if one.extension}
+"""The extension of each type that belongs to one, by the type's name."""
+_EXTENSIONS_BY_OID: Final = {
+    oid: one.extension for one in _ALL if one.extension for oid in (one.oid, one.array)
+}
+
+
+def type_extension(oid: int) -> str:
+    """Return the name of the extension that a type or an array type belongs to, or ""."""
+    return _EXTENSIONS_BY_OID.get(oid, "")

@@ -111,7 +111,7 @@ def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
 def _policy(policy: PolicyDesc, was: TableDesc, now: TableDesc, today: Catalog) -> PolicyDesc:
     places = {column.name: column.position for column in now.columns}
     same_columns = all(places.get(column.name, column.position) == column.position for column in was.columns)
-    used = {one.object_id for definition in definitions_in(policy) for one in definition.references} - {0}
+    used = {one for definition in definitions_in(policy) for one in definition.used_ids}
     same_columns &= {p for one in definitions_in(policy) for p in one.own_columns} <= {
         c.position for c in was.columns
     }

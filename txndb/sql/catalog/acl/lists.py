@@ -20,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     Acl,
     AclItem,
     DatabaseDesc,
+    ExtensionDesc,
     FunctionDesc,
     SchemaDesc,
     SequenceDesc,
@@ -28,7 +29,9 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 
-Owned = TableDesc | ViewDesc | SequenceDesc | FunctionDesc | TypeDesc | SchemaDesc | DatabaseDesc
+Owned = (
+    TableDesc | ViewDesc | SequenceDesc | FunctionDesc | TypeDesc | SchemaDesc | DatabaseDesc | ExtensionDesc
+)
 
 INSERT, SELECT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER = tuple("arwdDxt")
 EXECUTE, USAGE, CREATE, TEMPORARY, CONNECT = tuple("XUCTc")
@@ -55,22 +58,14 @@ ALL: Final = {
     "type": "U",
     "schema": "UC",
     "database": "CTc",
+    "extension": "",
 }
 _PUBLIC_DEFAULTS: Final = {"function": "X", "type": "U", "database": "Tc"}
-_KINDS: Final[dict[type, str]] = {
-    TableDesc: "table",
-    ViewDesc: "table",
-    SequenceDesc: "sequence",
-    FunctionDesc: "function",
-    TypeDesc: "type",
-    SchemaDesc: "schema",
-    DatabaseDesc: "database",
-}
 
 
 def kind_of(found: Owned) -> str:
     """Return the object's key in `ALL`."""
-    return _KINDS[type(found)]
+    return "table" if isinstance(found, ViewDesc) else str(found.__struct_config__.tag)
 
 
 def noun(found: Owned) -> str:
@@ -89,8 +84,9 @@ def ordered(letters: Iterable[str], without: str = "") -> str:
 
 def first_acl(kind: str, owner_id: int) -> Acl:
     """Return the built-in default ACL for a kind of object."""
-    own = AclItem(owner_id, owner_id, ALL[kind])
-    return (AclItem(PUBLIC, owner_id, _PUBLIC_DEFAULTS[kind]), own) if kind in _PUBLIC_DEFAULTS else (own,)
+    return merged(
+        (AclItem(PUBLIC, owner_id, _PUBLIC_DEFAULTS.get(kind, "")), AclItem(owner_id, owner_id, ALL[kind]))
+    )
 
 
 def acl_of(found: Owned) -> Acl:

@@ -71,10 +71,33 @@ def rename_enum_value(ctx: ParseContext, pos: int, name: ast.Name, old: str, new
     return ast.AlterEnum(name, new, old, pos=pos)
 
 
+def extension_option(ctx: ParseContext, pos: int, word: Token, value: str = "") -> tuple[str, str, int]:
+    return word.kind, value, pos
+
+
 def create_extension(
-    ctx: ParseContext, pos: int, if_not_exists: bool | None, name: Token, *_: object
+    ctx: ParseContext,
+    pos: int,
+    if_not_exists: bool | None,
+    name: Token,
+    options: list[tuple[str, str, int]] | None,
 ) -> ast.CreateExtension:
-    return ast.CreateExtension(name.value, bool(if_not_exists), pos=pos)
+    given: dict[str, str] = {}
+    for word, value, at in options or ():
+        if word in given:
+            raise sql_error("42601", "conflicting or redundant options", position=at)
+        given[word] = value
+    return ast.CreateExtension(
+        name.value, bool(if_not_exists), given.get("SCHEMA"), given.get("VERSION"), pos=pos
+    )
+
+
+def move_extension(ctx: ParseContext, pos: int, name: Token, schema: Token) -> ast.Rename:
+    return ast.Rename("EXTENSION", ast.Name((name.value,)), schema.value, True, pos=pos)
+
+
+def update_extension(ctx: ParseContext, pos: int, name: Token, version: str | None) -> ast.UpdateExtension:
+    return ast.UpdateExtension(ast.Name((name.value,)), version, pos=pos)
 
 
 def create_schema(

@@ -58,22 +58,22 @@ def prefix(ctx: ParseContext, pos: int, op: Token) -> Prefix:
     return Prefix(op.value, level, pos)
 
 
-def prefix_operator(ctx: ParseContext, pos: int, op: Token) -> Prefix:
-    return Prefix(op.value, precedence.OPERATOR, pos)
+def prefix_operator(ctx: ParseContext, pos: int, op: Infix) -> Prefix:
+    if op.schema:
+        raise sql_error("42883", f"operator does not exist: {op.schema}.{op.op}", position=op.pos)
+    return Prefix(op.op, precedence.OPERATOR, pos)
 
 
 def any_operator(ctx: ParseContext, pos: int, op: Token) -> Token:
     return op
 
 
-def operator_name(ctx: ParseContext, pos: int, op: Token) -> Token:
-    return op
+def operator_name(ctx: ParseContext, pos: int, op: Token) -> Infix:
+    return Infix(op.value, precedence.OPERATOR, pos)
 
 
-def operator_schema(ctx: ParseContext, pos: int, schema: Token, op: Token) -> Token:
-    if schema.value != "pg_catalog":
-        raise sql_error("42883", f"operator does not exist: {schema.value}.{op.value}", position=pos)
-    return op
+def operator_schema(ctx: ParseContext, pos: int, schema: Token, op: Infix) -> Infix:
+    return op._replace(pos=pos, schema=op.schema or ("" if schema.value == "pg_catalog" else schema.value))
 
 
 def comparison_op(ctx: ParseContext, pos: int, op: Token) -> Infix:
@@ -88,8 +88,8 @@ def infix_token(ctx: ParseContext, pos: int, op: Token) -> Infix:
     return precedence.infix(op.value, pos)
 
 
-def infix_operator(ctx: ParseContext, pos: int, op: Token) -> Infix:
-    return Infix(op.value, precedence.OPERATOR, pos)
+def infix_operator(ctx: ParseContext, pos: int, op: Infix) -> Infix:
+    return op._replace(pos=pos)
 
 
 def infix_not(ctx: ParseContext, pos: int, _not: Token, op: Token) -> Infix:
@@ -181,8 +181,16 @@ def quantifier(ctx: ParseContext, pos: int, word: Token) -> str:
 
 
 def suffix_any_query(ctx: ParseContext, pos: int, op: Infix, quantifier: Any, query: ast.Query) -> Postfix:
-    return Postfix(op.level, pos, lambda arg: ast.QuantifiedSubquery(op.op, quantifier, arg, query, pos=pos))
+    return Postfix(
+        op.level,
+        pos,
+        lambda arg: ast.QuantifiedSubquery(op.op, quantifier, arg, query, schema=op.schema, pos=pos),
+    )
 
 
 def suffix_any_array(ctx: ParseContext, pos: int, op: Infix, quantifier: Any, array: ast.Expr) -> Postfix:
-    return Postfix(op.level, pos, lambda arg: ast.QuantifiedArray(op.op, quantifier, arg, array, pos=pos))
+    return Postfix(
+        op.level,
+        pos,
+        lambda arg: ast.QuantifiedArray(op.op, quantifier, arg, array, schema=op.schema, pos=pos),
+    )

@@ -1,0 +1,100 @@
+"""How the functions, operators, types and operator classes of extensions are named.
+
+A member has its name in the schema of its extension, and a user's object of the same name in that schema hides it. If
+the search path lacks that schema, an unqualified name still finds the member, after everything on the path. An
+extension that is not installed is in `public`, but not on the path. `pg_catalog.name` always finds the member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
+from txndb.sql.types.builtin import TYPE_EXTENSIONS, type_extension
+from txndb.sql.types.core import format_type, type_by_oid
+from txndb.sql.types.text.strings import quote_ident
+
+
+def extension_schema(context: CatalogContext, extension: str, default: str = "public") -> str:
+    """Return the name of the schema of an extension, or `default` if it is not installed."""
+    found = context.catalog.extension(context.info.database_id, extension)
+    if found is None:
+        return default
+    schema = context.catalog.by_id(found.schema_id)
+    return "pg_catalog" if found.schema_id == PG_CATALOG_OID or schema is None else schema.name
+
+
+def schemas_before(context: CatalogContext, extension: str, path: Sequence[str]) -> Sequence[str]:
+    """Return the schemas of a search path whose objects hide the members of an extension."""
+    schema = extension_schema(context, extension, "")
+    if schema in path:
+        return path[: path.index(schema) + 1]
+    return () if schema == "pg_catalog" else path
+
+
+def names_member_type(context: CatalogContext, parts: Sequence[str]) -> bool:
+    """Whether a qualified name is that of an extension's type."""
+    extension = TYPE_EXTENSIONS.get(parts[-1])
+    return len(parts) > 1 and extension is not None and parts[-2] == extension_schema(context, extension)
+
+
+def may_name_built_in(context: CatalogContext, parts: Sequence[str]) -> bool:
+    """Whether the schema of a function's name, if it has one, admits a built-in function."""
+    if len(parts) == 1 or parts[-2] in ("pg_catalog", "information_schema"):
+        return True
+    if parts[-2] == "public" and parts[-1] not in EXTENSION_NAMES:
+        return True
+    extension = FUNCTION_EXTENSIONS.get(parts[-1])
+    return extension is not None and parts[-2] == extension_schema(context, extension)
+
+
+def member_qualifier(
+    context: CatalogContext, extension: str, is_taken: Callable[[int], object] = lambda _: False
+) -> tuple[str, ...]:
+    """Return the schema that a member's name needs in this session, if any. `is_taken` tells by a schema's id whether a
+    user's object has that name there."""
+    own, path = extension_schema(context, extension), context.info.search_path
+
+    def hides(name: str) -> bool:
+        schema = context.catalog.schema(name, context.info.database_id)
+        return schema is not None and bool(is_taken(schema.id))
+
+    if hides(own):
+        return ("pg_catalog",)
+    is_found = own in ("pg_catalog", *path) and not any(map(hides, schemas_before(context, extension, path)))
+    return () if is_found else (own,)
+
+
+def member_prefix(
+    context: CatalogContext, extension: str, is_taken: Callable[[int], object] = lambda _: False
+) -> str:
+    """Return the `member_qualifier` as SQL, with its dot."""
+    return "".join(f"{quote_ident(schema)}." for schema in member_qualifier(context, extension, is_taken))
+
+
+def type_prefix(context: CatalogContext, oid: int) -> str:
+    """Return what must precede the name of a built-in type in this session."""
+    if not (extension := type_extension(oid)):
+        return ""
+    catalog, here, name = (
+        context.catalog,
+        context.info.database_id,
+        format_type(type_by_oid(oid).element or oid),
+    )
+    return member_prefix(
+        context, extension, lambda s: catalog.type(here, name, s) or catalog.relation(here, name, s)
+    )
+
+
+def function_qualifier(context: CatalogContext, extension: str, name: str) -> tuple[str, ...]:
+    """Return the schema that the name of an extension's function needs in this session, if any."""
+    own = context.catalog.schema(extension_schema(context, extension), context.info.database_id)
+    signatures = [one.args for one in FUNCTIONS.get(name, ())]
+    taken = {
+        one.schema_id
+        for one in context.catalog.overloads(context.info.database_id, name)
+        if own is None or one.schema_id != own.id or tuple(a.type_oid for a in one.inputs) in signatures
+    }
+    return member_qualifier(context, extension, taken.__contains__)

@@ -1,0 +1,72 @@
+"""pg_extension, and the views of the available extensions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
+from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
+from txndb.sql.system.relations import Maker, Row, View
+
+PG_EXTENSION: Final = 3079
+
+
+def extension_oid(found: ExtensionDesc) -> int:
+    """plpgsql keeps its fixed oid, by which pg_dump knows that every database has it."""
+    return PLPGSQL.id if found.name == PLPGSQL.name else found.id
+
+
+def member_namespace(view: View, extension: str) -> int:
+    """Return the schema of a built-in object. The members of an extension that is not installed are in pg_catalog."""
+    found = view.catalog.extension(view.info.database_id, extension) if extension else None
+    return found.schema_id if found else PG_CATALOG_OID
+
+
+def pg_extension(view: View) -> Iterator[Row]:
+    for found in view.catalog.extensions(view.info.database_id):
+        yield {
+            "oid": extension_oid(found),
+            "extname": found.name,
+            "extowner": found.owner_id,
+            "extnamespace": found.schema_id,
+            "extrelocatable": found.name != PLPGSQL.name,
+            "extversion": found.version,
+        }
+
+
+def available_extensions(_context: object) -> list[tuple[str, str, str]]:
+    """Return the rows of pg_available_extensions(): name, default version and comment."""
+    return [(one.name, one.versions[-1], one.comment) for one in EXTENSIONS.values()]
+
+
+def _installed_version(view: View, name: str) -> str | None:
+    found = view.catalog.extension(view.info.database_id, name)
+    return found.version if found else None
+
+
+def pg_available_extensions(view: View) -> Iterator[Row]:
+    for name, version, comment in available_extensions(view):
+        installed = _installed_version(view, name)
+        yield {"name": name, "default_version": version, "installed_version": installed, "comment": comment}
+
+
+def pg_available_extension_versions(view: View) -> Iterator[Row]:
+    for one in EXTENSIONS.values():
+        for version in one.versions:
+            yield {
+                "name": one.name,
+                "version": version,
+                "installed": version == _installed_version(view, one.name),
+                "superuser": True,
+                "trusted": True,
+                "relocatable": one is not PLPGSQL,
+                "schema": "pg_catalog" if one is PLPGSQL else None,
+                "comment": one.comment,
+            }
+
+
+MAKERS: Final[dict[str, Maker]] = {
+    maker.__name__: maker
+    for maker in (pg_extension, pg_available_extensions, pg_available_extension_versions)
+}
