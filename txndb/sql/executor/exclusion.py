@@ -48,7 +48,8 @@ class Exclusion:
         return self._prefix(self._index.normalize(values[: self._depth]))
 
     async def _entries(self, prefix: bytes, txn: Txn) -> list[tuple[bytes, Row]]:
-        pages, count = txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED), len(self._tests)
+        pages = txn.scan(max(prefix, self._index.start), prefix_end(prefix), lock=Lock.SHARED)
+        count = len(self._tests)
         found = [(key, self._index.decode(value)[:count]) async for page in pages for key, value in page]
         return [pair for pair in found if None not in pair[1]]
 
