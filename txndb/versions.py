@@ -49,6 +49,10 @@ class Since:
     """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
     VIRTUAL_INDEX_COLUMNS: Final = 5
     """An index stores the values of its expressions, instead of the table's rows."""
+    SCOPED_LOOKUP_KEYS: Final = 5
+    """Read sets tell schemas apart by their database, and functions by their schema."""
+    DERIVED_BACK_REFERENCES: Final = 5
+    """A table does not record the foreign keys to it, or that it is the type of a column."""
     CATALOG_CHANGE_LOG: Final = 5
     """A DDL logs the ids that it changed, so that other nodes read only those descriptors."""
     DATABASE_DETAILS: Final = 5

@@ -127,10 +127,10 @@ class LeaseWorld:
         assert isinstance(core, NodeCore)
         return core.node
 
-    def connect(self, number: int) -> SimConnection:
+    def connect(self, number: int, database: str = "defaultdb") -> SimConnection:
         """A session at a node."""
         connection = SimConnection(self.hosts[number - 1], 60_000_000)
-        self.run(connection.open())
+        self.run(connection.open(database))
         return connection
 
     def execute(self, connection: SimConnection, *statements: str) -> list[tuple[Any, ...]]:

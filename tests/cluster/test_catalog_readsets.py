@@ -377,3 +377,87 @@ def test_d9_a_migration_does_not_pay_for_versions_that_nobody_uses(world):
     world.at(1, *(f"CREATE TABLE m{n} (k INT PRIMARY KEY)" for n in range(12)))
     assert len(world.node(1).sql.leases._leases(catalogleases.NUMBER_MAX)) <= 4
     assert world.execute(reader, "SELECT * FROM other") == [(1, 10)]
+
+
+SHARED_BY_ALL = (
+    "CREATE TYPE mood AS ENUM ('ok')",
+    "CREATE TYPE pair AS (a int, b int)",
+    "CREATE SEQUENCE numbers",
+    "CREATE ROLE reader",
+    "CREATE FUNCTION noop() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN new; END'",
+    "CREATE TABLE parted (k int PRIMARY KEY) PARTITION BY LIST (k)",
+    "CREATE TABLE part PARTITION OF parted DEFAULT",
+    "CREATE TABLE first (k int REFERENCES parted)",
+)
+UNRELATED = (
+    "CREATE SCHEMA s#",
+    "CREATE FUNCTION s#.same_name() RETURNS int RETURN 1",
+    "CREATE TABLE s#.same_name (k int DEFAULT s#.same_name())",
+    "CREATE TABLE c# (id serial PRIMARY KEY, k int REFERENCES t ON DELETE CASCADE, p int REFERENCES parted)",
+    "INSERT INTO c# (k) VALUES (1)",
+    "ALTER TABLE c# ADD j int REFERENCES t, ADD m mood, ADD two pair, ADD whole t",
+    "ALTER TABLE c# ADD n int DEFAULT nextval('numbers')",
+    "CREATE INDEX ON c# ((k + 1)) WHERE m = 'ok'",
+    "CREATE TRIGGER noop BEFORE INSERT ON c# FOR EACH ROW EXECUTE FUNCTION noop()",
+    "CREATE POLICY own ON c# TO reader USING (k IN (SELECT k FROM t))",
+    "GRANT SELECT ON c# TO reader",
+    "CREATE VIEW v# AS SELECT k FROM t",
+    "CREATE MATERIALIZED VIEW m# AS SELECT k FROM t",
+    "CREATE TABLE like# (LIKE t INCLUDING ALL)",
+    "CREATE DOMAIN d# AS mood",
+    "CREATE TYPE nested# AS (p pair)",
+    "ALTER TYPE nested# ADD ATTRIBUTE q int",
+    "CREATE TEMP TABLE same_name (k int)",
+    "CREATE ROLE r# IN ROLE reader",
+    "ALTER TABLE like# OWNER TO reader",
+    "COMMENT ON VIEW v# IS 'mine'",
+    "CREATE STATISTICS stats# ON k, j FROM c#",
+    "ALTER DOMAIN d# ADD CHECK (VALUE = 'ok')",
+    "GRANT SELECT ON ALL TABLES IN SCHEMA s# TO r#",
+    "ALTER TABLE c# ADD CONSTRAINT u# UNIQUE (n) DEFERRABLE",
+    "SET CONSTRAINTS u# DEFERRED",
+)
+UNDOING = (
+    "ALTER TABLE c# DROP j",
+    "ALTER VIEW v# RENAME TO w#",
+    "ALTER TABLE like# SET SCHEMA s#",
+    "DROP VIEW w#",
+    "DROP MATERIALIZED VIEW m#",
+    "DROP TABLE c#",
+    "DROP TYPE nested#",
+    "DROP DOMAIN d#",
+    "DROP OWNED BY r#",
+    "DROP SCHEMA s# CASCADE",
+    "DROP ROLE r#",
+)
+
+
+def test_d10_transactions_whose_objects_only_depend_on_the_same_ones_all_commit(world):
+    world.at(1, *SHARED_BY_ALL)
+    sessions = [world.connect(number) for number in (1, 2, 3)]
+    for statements in (UNRELATED, UNDOING):
+        for number, session in enumerate(sessions):
+            world.execute(session, "BEGIN", *(sql.replace("#", str(number)) for sql in statements))
+        for session in reversed(sessions):
+            world.execute(session, "COMMIT")
+
+
+def test_d10_schemas_of_one_name_in_two_databases_are_unrelated(world):
+    world.at(1, "CREATE DATABASE second")
+    here, there = world.connect(1), world.connect(2, database="second")
+    for session in (here, there):
+        world.execute(session, "BEGIN", "CREATE SCHEMA app", "CREATE TABLE app.t (k int)")
+    for session in (there, here):
+        world.execute(session, "COMMIT")
+
+
+def test_d9_a_new_foreign_key_disturbs_only_who_may_remove_a_referenced_row(world):
+    world.at(1, "INSERT INTO t VALUES (5, 50)")
+    ddl, inserter, deleter = (world.connect(number) for number in (1, 2, 3))
+    world.execute(ddl, "BEGIN", "CREATE TABLE child (k int REFERENCES t)")
+    world.execute(inserter, "BEGIN", "INSERT INTO t VALUES (2, 20)")
+    world.execute(deleter, "BEGIN", "DELETE FROM t WHERE k = 5")
+    world.execute(ddl, "COMMIT")
+    world.execute(inserter, "COMMIT")
+    with pytest.raises(RetryError):
+        world.execute(deleter, "COMMIT")

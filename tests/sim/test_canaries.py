@@ -22,6 +22,11 @@ def test_the_table_names_every_broken_variant_and_no_other() -> None:
     assert len(CANARIES) == len(BROKEN)
 
 
+def test_every_broken_variant_replaces_something_that_exists() -> None:
+    variants = [variant for found in BROKEN.values() for variant in found]
+    assert [variant for variant in variants if variant.name not in vars(variant.owner)] == []
+
+
 def test_the_product_does_not_know_that_rules_are_switched_off() -> None:
     root = Path(txndb.__file__).parent
     product = [

@@ -17,6 +17,7 @@ from txndb.ids import Timestamp, make_timestamp
 from txndb.limits import NodeLimits
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn.api import KeyValue, Lock, Predicate, Validity
+from txndb.versions import BINARY_VERSION
 
 BATCH = 256
 START_US = 1_780_000_000_000_000
@@ -29,7 +30,7 @@ class FakeKV:
         self.data: SortedDict[bytes, list[tuple[int, bytes | None]]] = SortedDict()
         self.compile_program = compile_program
         self.limits = NodeLimits()
-        self.version_in_use = 4
+        self.version_in_use = BINARY_VERSION
         self.now_us = START_US
         self.ids = 0
         self.commits = 0

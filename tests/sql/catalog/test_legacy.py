@@ -199,3 +199,24 @@ def test_the_migration_turns_names_into_extensions(first):
         assert await rows(session, EXTENSIONS) == [("citext", "s"), *pgcrypto]
 
     run_async(run())
+
+
+def test_older_nodes_find_the_back_references_and_stored_index_values_that_they_need():
+    async def run():
+        db, session = await at_version_4()
+        made = """ALTER TABLE b ADD PRIMARY KEY (id); CREATE TABLE c (id int REFERENCES b, whole b);
+            CREATE UNIQUE INDEX ON b ((id + 1))"""
+        assert not (await outcome(session, made)).error
+        parent, child = await stored(db, session, "b"), await stored(db, session, "c")
+        assert (parent["referenced_by"], parent["is_column_type"]) == ([child["id"]], True)
+        assert not any("virtual" in column for column in parent["columns"])
+        assert not (await outcome(session, "DROP TABLE c")).error
+        assert "referenced_by" not in await stored(db, session, "b")
+        db.kv.version_in_use = 5
+        later = """CREATE UNIQUE INDEX ON b ((id * 2)); ALTER TABLE b ADD y int DEFAULT 3; REINDEX TABLE b;
+            UPDATE b SET id = 7 WHERE id = 1; INSERT INTO b VALUES (1)"""
+        assert not (await outcome(session, later)).error
+        assert await rows(session, "SELECT * FROM b WHERE id + 1 = 8") == [(7, 3)]
+        assert await rows(session, "SELECT * FROM b WHERE id * 2 < 5 ORDER BY id") == [(1, 3), (2, 3)]
+
+    run_async(run())

@@ -10,7 +10,7 @@ from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.ddl import alter, backfill
+from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor import foreign_keys
 from txndb.sql.executor.context import ExecContext
@@ -72,6 +72,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K8": [Variant(LockRows, "_look", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],
-    "D7": [Variant(module, "each_row", _each_row_unlocked) for module in (backfill, alter)],
+    "D7": [Variant(backfill, "each_row", _each_row_unlocked)],
     "sequence-unlocked": [Variant(SequenceCache, "_locked", _counter_unlocked)],
 }

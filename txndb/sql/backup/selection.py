@@ -93,9 +93,7 @@ class Selection:
                         hint="Restore both, or leave the key out: WITH skip_missing_foreign_keys.",
                     )
             self.made[table.id] = replace(
-                table,
-                foreign_keys=tuple(key for key in table.foreign_keys if key.table_id in chosen),
-                referenced_by=tuple(other for other in table.referenced_by if other in chosen),
+                table, foreign_keys=tuple(key for key in table.foreign_keys if key.table_id in chosen)
             )
         self.made |= {
             s.id: s for s in self._source.sequences(tables[0].database_id) if s.owner_table_id in chosen
@@ -133,11 +131,9 @@ class Selection:
             return self._here.schema(one.name, database_id)
         one = renumbered(one, self._id_here)
         if isinstance(one, FunctionDesc):
-            wanted = one.schema_id, [a.type_oid for a in one.inputs]
-            overloads = self._here.overloads(database_id, one.name)
-            return next(
-                (f for f in overloads if (f.schema_id, [a.type_oid for a in f.inputs]) == wanted), None
-            )
+            wanted = [a.type_oid for a in one.inputs]
+            overloads = self._here.overloads(database_id, one.name, one.schema_id)
+            return next((f for f in overloads if [a.type_oid for a in f.inputs] == wanted), None)
         if isinstance(one, SequenceDesc):
             found = self._here.relation(database_id, one.name, one.schema_id)
             return found if isinstance(found, SequenceDesc) else None

@@ -48,13 +48,13 @@ def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | N
     left = [table]
     while left:
         parent = left.pop()
-        if parent.referenced_by:
+        children = catalog.referencing(parent.id)
+        if children:
             _use_partitions(catalog, parent)
         if parent.ancestor_is_referenced:
             left += parents_of(catalog, parent)
-        for child_id in parent.referenced_by:
-            child = catalog.by_id(child_id)
-            if not isinstance(child, TableDesc) or child.id in seen:
+        for child in children:
+            if child.id in seen:
                 continue
             keys = [key for key in child.foreign_keys if key.table_id == parent.id]
             if any(action not in "ar" for key in keys for action in (key.on_delete, key.on_update)):

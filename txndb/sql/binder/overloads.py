@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
 from txndb.errors import TxndbError, sql_error
@@ -54,11 +53,9 @@ def visible_functions(
     st: BindContext, parts: Sequence[str], position: int = 1
 ) -> list[tuple[int, FunctionDesc]]:
     """Return the functions that a name may refer to, each with its schema's rank in the search path."""
-    found = st.catalog.overloads(st.info.database_id, parts[-1])
-    if not found:
-        return []
     ids = _schema_ids(st, parts, st.schemas_of(parts, position))
-    return sorted(((ids.index(f.schema_id), f) for f in found if f.schema_id in ids), key=itemgetter(0))
+    here, name = st.info.database_id, parts[-1]
+    return [(ids.index(one), f) for one in dict.fromkeys(ids) for f in st.catalog.overloads(here, name, one)]
 
 
 def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[int, FunctionDesc]]:

@@ -56,7 +56,7 @@ class SqlRestorer(Restorer):
             return schema, name
         if isinstance(found, FunctionDesc):
             hidden = function_exists(name) or is_aggregate(name)
-            hidden |= any(other.schema_id != found.schema_id for other in catalog.overloads(here, name))
+            hidden |= any(other.schema_id != found.schema_id for other in self._visible_functions(name))
         else:
             earlier = filter(
                 None, (catalog.schema(one, here) for one in self._path[: self._path.index(schema)])
@@ -67,9 +67,14 @@ class SqlRestorer(Restorer):
             hidden |= name in self.cte_names or is_type_name(name) or bool(virtual.find("pg_catalog", name))
         return (schema, name) if hidden else (name,)
 
+    def _visible_functions(self, name: str) -> list[FunctionDesc]:
+        here = self._context.info.database_id
+        schemas = filter(None, (self.catalog.schema(one, here) for one in self._path))
+        return [found for schema in schemas for found in self.catalog.overloads(here, name, schema.id)]
+
     def function_name(self, function: FunctionDesc | str) -> tuple[tuple[str, ...], int]:
         name, oid = super().function_name(function)
-        if isinstance(function, str) and self.catalog.overloads(self._context.info.database_id, function):
+        if isinstance(function, str) and self._visible_functions(function):
             return ("pg_catalog", function), oid
         return name, oid
 

@@ -187,6 +187,23 @@ def referenced_ids(descriptor: Descriptor) -> set[int]:
     return found
 
 
+def referenced_roles(found: Descriptor) -> set[int]:
+    """Return the ids of the roles that an object names: as owners, or in privileges, policies, memberships and
+    settings."""
+    if isinstance(found, RoleDesc):
+        return {role_id for one in found.memberships for role_id in (one.role_id, one.grantor_id)}
+    roles, acls = {found.owner_id}, [found.acl]
+    if isinstance(found, TableDesc | ViewDesc):
+        acls += [column.acl for column in found.columns]
+    if isinstance(found, TableDesc):
+        roles.update(role_id for policy in found.policies for role_id in policy.role_ids)
+    if isinstance(found, DatabaseDesc):
+        roles |= {found.public_owner_id, *(one.role_id for one in found.settings)}
+        roles.update(one.role_id for one in found.default_acls)
+        acls += [found.public_acl, *(one.acl for one in found.default_acls)]
+    return roles.union(*((item.grantee_id, item.grantor_id) for acl in acls for item in acl or ()))
+
+
 _HOLDERS: Final = ("columns", "checks", "statistics", "partition_key", "triggers", "policies", "arguments")
 _FIELDS: Final = ("query", "sql_body", "default", "generated", "expression", "when", "using", "check")
 

@@ -9,7 +9,7 @@ Invariants:
 3. `primary` always exists: a table without a primary key has one over its hidden column `rowid`.
 4. An index expression or predicate is a hidden generated column. Virtual columns follow all stored positions.
 5. An index's entries live under (table id, index id); a rewrite gives the index a new id, never the same one again.
-6. The fields `search_path` and `uses` are set only while definitions are stored as text (`ddl.legacy`).
+6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.legacy`).
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     columns: tuple[int, ...]
     table_id: int
-    """The referenced table, which lists the referencing table in `referenced_by`."""
+    """The referenced table."""
     referenced: tuple[int, ...]
     """The positions of the referenced columns, in the order of `columns`. A unique index covers them."""
     on_delete: str = "a"
@@ -309,11 +309,8 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     search_path: tuple[str, ...] = ()
     foreign_keys: tuple[ForeignKeyDesc, ...] = ()
     referenced_by: tuple[int, ...] = ()
-    """The ids of the tables with foreign keys to this one, perhaps itself."""
-
     triggers: tuple[TriggerDesc, ...] = ()
     is_column_type: bool = False
-    """Whether any column has or had the table's row type. Only then does ALTER TABLE search for such columns."""
     populated: bool = True
     """False for a materialized view WITH NO DATA, which may not be read because it would seem empty."""
     statistics: tuple[StatisticsDesc, ...] = ()
@@ -325,7 +322,7 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     partition_key: tuple[KeyPart, ...] = ()
     bound: PartitionBound | None = None
     ancestor_is_referenced: bool = msgspec.field(default=False, name="referenced_above")
-    """For a partition, whether a foreign key references one of its ancestors."""
+    """For a partition, whether a foreign key references one of its ancestors, or did so."""
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     policies: tuple[PolicyDesc, ...] = ()

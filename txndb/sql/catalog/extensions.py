@@ -92,9 +92,10 @@ def function_qualifier(context: CatalogContext, extension: str, name: str) -> tu
     """Return the schema that the name of an extension's function needs in this session, if any."""
     own = context.catalog.schema(extension_schema(context, extension), context.info.database_id)
     signatures = [one.args for one in FUNCTIONS.get(name, ())]
-    taken = {
-        one.schema_id
-        for one in context.catalog.overloads(context.info.database_id, name)
-        if own is None or one.schema_id != own.id or tuple(a.type_oid for a in one.inputs) in signatures
-    }
-    return member_qualifier(context, extension, taken.__contains__)
+
+    def is_taken(schema_id: int) -> bool:
+        found = context.catalog.overloads(context.info.database_id, name, schema_id)
+        is_own = own is not None and schema_id == own.id
+        return any(not is_own or tuple(a.type_oid for a in one.inputs) in signatures for one in found)
+
+    return member_qualifier(context, extension, is_taken)

@@ -124,12 +124,7 @@ class CatalogNames:
         name, typed, rest = text.partition("(")
         parts = split_name(name)
         schemas = [s.id for one in schemas_for(info, parts) if (s := catalog.schema(one, info.database_id))]
-        found = [
-            f
-            for schema in schemas
-            for f in catalog.overloads(info.database_id, parts[-1])
-            if f.schema_id == schema
-        ]
+        found = [f for schema in schemas for f in catalog.overloads(info.database_id, parts[-1], schema)]
         if not (found and typed):
             return found
         oids = [self._type(one.strip()) for one in rest.rstrip().removesuffix(")").split(",") if one.strip()]

@@ -9,10 +9,13 @@ Nodes send keys to each other, so the spelling of an existing key must not chang
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable, Iterator
 from typing import Final
 
-from txndb.sql.catalog.dependencies import referenced_ids
+from txndb.sql.catalog.dependencies import referenced_ids, referenced_roles
 from txndb.sql.catalog.descriptors import (
+    ColumnDesc,
     DatabaseDesc,
     Descriptor,
     ExtensionDesc,
@@ -20,14 +23,17 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     TableDesc,
+    TypeDesc,
 )
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
+from txndb.sql.types.core import ROW_TYPES, type_owner
 
 LookupKey = int | str | tuple[int, int, str]
 """An id; the database, schema and name of a relation, index or type; or a string from one of the functions below."""
 
 SHARED_OBJECTS: Final = "*"
 """The list of all databases, schemas and roles."""
+_SCOPE: Final = re.compile(r"^(schema|function \d+)@\d+")
 
 
 def relations_of(database_id: int) -> str:
@@ -41,13 +47,29 @@ def is_list(key: LookupKey) -> bool:
 
 
 def named(kind: str, name: str) -> str:
-    """Return the key of a database, schema or role by its name."""
+    """Return the key of a database or role by its name."""
     return f"{kind} {name}"
 
 
-def functions_named(database_id: int, name: str) -> str:
-    """Return the key of the functions of one name, in all schemas."""
-    return named(f"function {database_id}", name)
+def schema_named(database_id: int, name: str) -> str:
+    """Return the key of a database's schema by its name. The database 0 stands for all of them."""
+    return f"schema@{database_id} {name}"
+
+
+def functions_named(database_id: int, schema_id: int, name: str) -> str:
+    """Return the key of the functions of one name in a schema."""
+    return f"function {database_id}@{schema_id} {name}"
+
+
+def statistics_named(database_id: int, schema_id: int, name: str) -> str:
+    """Return the key of the table that has a statistics object of that name."""
+    return f"statistics {database_id} {schema_id} {name}"
+
+
+def older_spelling(key: LookupKey) -> LookupKey:
+    """Return the key as nodes before cluster version 5 know it: one for the schemas of that name in all databases, and
+    one for the functions of that name in all schemas."""
+    return _SCOPE.sub(r"\1", key) if isinstance(key, str) else key
 
 
 def extension_named(database_id: int, name: str) -> str:
@@ -70,7 +92,7 @@ def role_attributes(found: Descriptor | None) -> object:
 
 
 def dependents_of(object_id: int) -> str:
-    """Return the key of the objects that depend on an object, are in it, or are owned by it."""
+    """Return the key of the objects that depend on an object or a role, or are in a database."""
     return f"dependents {object_id}"
 
 
@@ -80,23 +102,41 @@ def members_of(database_id: int, schema_id: int) -> str:
     return f"dependents {schema_id} {database_id}"
 
 
+def referrers_of(table_id: int) -> str:
+    """Return the key of the tables that have foreign keys to a table."""
+    return f"referrers {table_id}"
+
+
+def columns_of_type(owner_id: int) -> str:
+    """Return the key of the tables and types with a column that contains a composite type or a table's row type."""
+    return f"columns of type {owner_id}"
+
+
+def row_types_in(columns: Iterable[ColumnDesc]) -> Iterator[int]:
+    """Yield the ids of the composite types and tables whose row types these columns contain, at any depth."""
+    for column in columns:
+        if column.type_oid >= ROW_TYPES:
+            yield from (type_owner(column.type_oid), *row_types_in(column.fields))
+
+
 def lookup_keys(found: Descriptor) -> list[LookupKey]:
     """Return the keys that find this object by an id or a name."""
     match found:
         case DatabaseDesc():
             return [found.id, named("database", found.name)]
         case SchemaDesc():
-            return [found.id, named("schema", found.name)]
+            return [found.id, schema_named(found.database_id, found.name)]
         case RoleDesc():
             return [found.id, named("role", found.name)]
         case FunctionDesc():
-            return [found.id, functions_named(found.database_id, found.name)]
+            return [found.id, functions_named(found.database_id, found.schema_id, found.name)]
         case ExtensionDesc():
             return [found.id, extension_named(found.database_id, found.name)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
     if isinstance(found, TableDesc):
         for index in (found.primary, *found.indexes):
             keys += [index.id, (found.database_id, found.schema_id, index.name)]
+        keys += [statistics_named(found.database_id, found.schema_id, one.name) for one in found.statistics]
     return keys
 
 
@@ -111,11 +151,15 @@ def dependency_keys(found: Descriptor | None) -> set[str]:
     """Return the keys of the sets of dependents that this object is in."""
     if found is None:
         return set()
-    targets = {*referenced_ids(found), getattr(found, "database_id", 0), getattr(found, "owner_id", 0)}
+    targets = {*referenced_ids(found), *referenced_roles(found), getattr(found, "database_id", 0)}
     keys = {dependents_of(target) for target in targets - {0, found.id, *EXTENSIONS_BY_ID}}
     if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
         keys |= {
             members_of(found.database_id, one)
             for one in (found.schema_id, *targets & EXTENSIONS_BY_ID.keys())
         }
+    if isinstance(found, TableDesc):
+        keys.update(referrers_of(key.table_id) for key in found.foreign_keys)
+    if isinstance(found, TableDesc | TypeDesc):
+        keys.update(map(columns_of_type, row_types_in(found.columns)))
     return keys

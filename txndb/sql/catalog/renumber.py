@@ -11,7 +11,7 @@ from txndb.sql.catalog.definitions import Definition, renumbered_oid
 from txndb.sql.catalog.descriptors import FIRST_USER_ID, Descriptor
 
 T = TypeVar("T")
-_IDS: Final = ("id", "uses", "referenced_by")
+_IDS: Final = ("id", "uses")
 
 
 def holds_ids(field: str) -> bool:

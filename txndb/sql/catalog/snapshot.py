@@ -34,6 +34,7 @@ from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     LookupKey,
     attributes_of,
+    columns_of_type,
     dependency_keys,
     dependents_of,
     extension_named,
@@ -42,8 +43,12 @@ from txndb.sql.catalog.readset import (
     lookup_keys,
     members_of,
     named,
+    older_spelling,
+    referrers_of,
     relations_of,
     role_attributes,
+    schema_named,
+    statistics_named,
 )
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
@@ -145,19 +150,20 @@ class Catalog:
             self.noted.add(key)
         return self._named.get(key, ())
 
+    def _find_scoped(self, key: LookupKey) -> Any:
+        self.note((older_spelling(key),))
+        return self._find(key)
+
     def database(self, name: str) -> DatabaseDesc | None:
         """Return the database of that name."""
         return next(iter(self._find(named("database", name))), None)
 
     def schema(self, name: str, database_id: int = 0) -> SchemaDesc | None:
         """Return the schema of that name in a database, or else the one that all databases share."""
-        shared: SchemaDesc | None = None
-        schema: SchemaDesc
-        for schema in self._find(named("schema", name)):
-            if schema.database_id == database_id:
-                return schema
-            if schema.database_id == 0:
-                shared = schema
+        own: SchemaDesc | None = next(iter(self._find_scoped(schema_named(database_id, name))), None)
+        if own is not None and database_id:
+            return own
+        shared: SchemaDesc | None = next(iter(self._find(schema_named(0, name))), None)
         return None if shared is None or self._lacks_public(database_id) else shared
 
     def _lacks_public(self, database_id: int) -> bool:
@@ -194,9 +200,9 @@ class Catalog:
         """Whether any database has a user's function. This is not tracked: a caller has looked its function up."""
         return _FUNCTIONS in self._groups
 
-    def overloads(self, database_id: int, name: str) -> Sequence[FunctionDesc]:
-        """Return the functions and procedures of that name, in all schemas."""
-        found: Sequence[FunctionDesc] = self._find(functions_named(database_id, name))
+    def overloads(self, database_id: int, name: str, schema_id: int) -> Sequence[FunctionDesc]:
+        """Return the functions and procedures of that name in a schema."""
+        found: Sequence[FunctionDesc] = self._find_scoped(functions_named(database_id, schema_id, name))
         return found
 
     def extension(self, database_id: int, name: str) -> ExtensionDesc | None:
@@ -221,6 +227,10 @@ class Catalog:
                     return table, index
         return None
 
+    def table_with_statistics(self, database_id: int, name: str, schema_id: int) -> TableDesc | None:
+        """Return the table that has the statistics object of that name."""
+        return next(iter(self._find(statistics_named(database_id, schema_id, name))), None)
+
     def name_taken(self, database_id: int, schema_id: int, name: str) -> bool:
         """Tell whether a relation or an index has that name. They share one name space."""
         return bool(self.relation(database_id, name, schema_id) or self.index(database_id, name, schema_id))
@@ -241,8 +251,8 @@ class Catalog:
     # --- by dependency
 
     def dependents(self, object_id: int) -> list[Descriptor]:
-        """Return, by id, the other objects that depend on an object (`referenced_ids`), that a role owns, or that are
-        in a database. Use `in_schema` for a schema.
+        """Return, by id, the other objects that depend on an object (`referenced_ids`), that name a role
+        (`referenced_roles`), or that are in a database. Use `in_schema` for a schema.
 
         The caller conflicts with DDL that adds to these objects, or that changes or drops one of them (rule D10).
         """
@@ -256,7 +266,20 @@ class Catalog:
         """Return the objects that use a member of an extension, by id. They are tracked as by `dependents`."""
         return self._dependents(members_of(extension.database_id, EXTENSIONS[extension.name].id))
 
-    def _dependents(self, key: LookupKey) -> list[Descriptor]:
+    def referencing(self, table_id: int) -> list[TableDesc]:
+        """Return, by id, the tables with foreign keys to a table, perhaps itself, tracked as by `dependents`."""
+        return self._dependents(referrers_of(table_id))
+
+    def is_referenced(self, table_id: int) -> bool:
+        """Tell whether a foreign key refers to a table. Unlike `referencing`, this stays out of the read set."""
+        self.note_inputs((key := referrers_of(table_id),))
+        return key in self._groups
+
+    def with_columns_of_type(self, owner_id: int) -> list[TableDesc | TypeDesc]:
+        """Return the tables and types with a column that contains this object's row type, at any depth."""
+        return self._dependents(columns_of_type(owner_id))
+
+    def _dependents(self, key: LookupKey) -> list[Any]:
         members = self._groups.get(key, _NOTHING)
         self.note((key, *members))
         return list(members.values())

@@ -45,20 +45,19 @@ async def set_constraints(
 
 def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> list[int]:
     """The ids of the deferrable constraints of that name: all in the first schema that has any."""
+    everything = catalog.tracking(None).tables(info.database_id)  # later DDL need not abort the transaction
     for schema_name in (name.schema,) if name.schema is not None else info.search_path:
         schema = catalog.schema(schema_name, info.database_id)
         if schema is None:
             if name.schema is not None:
                 raise sql_error("3F000", f'schema "{name.schema}" does not exist')
             continue
-        tables = [table for table in catalog.tables(info.database_id) if table.schema_id == schema.id]
+        tables = [table for table in everything if table.schema_id == schema.id]
         found = [one for table in tables for one in _constraints(table) if one[0] == name.name]
         if deferred and any(not deferral for _, _, deferral in found):
             raise sql_error("42809", f'constraint "{name.name}" is not deferrable')
         if found:
-            return _with_clones(
-                catalog.tables(info.database_id), [one for _, one, deferral in found if deferral]
-            )
+            return _with_clones(everything, [one for _, one, deferral in found if deferral])
     raise sql_error("42704", f'constraint "{name}" does not exist')
 
 

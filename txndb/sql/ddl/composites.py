@@ -8,6 +8,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.names import find_stored_type
+from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
@@ -19,7 +20,7 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterComposite, Body, CreateComposite
-from txndb.sql.types.core import ROW_TYPES, element_of, format_type, type_owner
+from txndb.sql.types.core import ROW_TYPES, element_of, format_type
 
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:
@@ -98,25 +99,19 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
 
 def sync_composite_fields(c: DdlContext, before: Catalog) -> None:
     """After any DDL, update `ColumnDesc.fields` to the current attributes of each column's type."""
-    changed = [new for _, new in c.catalog.changes_since(before) if new is not None]
-    for owner in changed:
-        if isinstance(owner, TableDesc | TypeDesc):
-            for column in owner.columns:
-                _mark_used(c, replace(column, fields=stored_fields(c.catalog, column.type_oid, (owner.id,))))
-    old = [before.descriptors.get(d.id) for d in changed]
-    if any(getattr(d, "composite", False) or getattr(d, "is_column_type", False) for d in old):
-        for table in c.catalog.tables(c.info.database_id):
-            _refresh(c, table)
-
-
-def _mark_used(c: DdlContext, column: ColumnDesc) -> None:
-    owner = c.catalog.by_id(type_owner(column.type_oid)) if column.type_oid >= ROW_TYPES else None
-    if isinstance(owner, ViewDesc):
-        raise FeatureNotSupportedError("columns of a view's row type are not supported", position=1)
-    if isinstance(owner, TableDesc) and not owner.is_column_type:
-        c.apply([replace(owner, is_column_type=True)])
-    for field in column.fields:
-        _mark_used(c, field)
+    for old, new in c.catalog.changes_since(before):
+        if isinstance(new, TableDesc | TypeDesc):
+            columns = [
+                replace(column, fields=stored_fields(c.catalog, column.type_oid, (new.id,)))
+                for column in new.columns
+                if column.type_oid >= ROW_TYPES
+            ]
+            if any(isinstance(c.catalog.by_id(owner), ViewDesc) for owner in row_types_in(columns)):
+                raise FeatureNotSupportedError("columns of a view's row type are not supported", position=1)
+            if isinstance(old, TableDesc | TypeDesc) and old.columns != new.columns:
+                for user in c.catalog.with_columns_of_type(new.id):
+                    if isinstance(user, TableDesc):
+                        _refresh(c, user)
 
 
 def _shape(column: ColumnDesc, path: tuple[int, ...] = ()) -> dict[tuple[int, ...], tuple[int, int]]:

@@ -611,7 +611,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
     template = c.catalog.database(
         next((one.value or "" for one in node.options if one.name == "template"), "")
     )
-    contents = c.catalog.contents(template.id) if template else []
+    contents = c.catalog.dependents(template.id) if template else []
     extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
     if len(extensions) < len(contents):
         hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."

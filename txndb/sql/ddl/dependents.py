@@ -29,7 +29,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.backfill import without_primary_key
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.foreign_keys import referring, remove_foreign_keys
+from txndb.sql.ddl.foreign_keys import referring
 from txndb.sql.ddl.index_columns import drop_unused_columns
 from txndb.sql.ddl.partitioning.attach import without_child
 from txndb.sql.functions.extensions import EXTENSIONS
@@ -149,7 +149,6 @@ def _turn(c: DdlContext, address: Address) -> tuple[int, bool]:
 def _remove_object(c: DdlContext, found: Descriptor) -> None:
     if isinstance(found, TableDesc):
         c.check_no_pending_checks(found, "DROP TABLE")
-        remove_foreign_keys(c, found, [key for key in found.foreign_keys if key.table_id != found.id])
         for index in (found.primary, *found.indexes):
             c.discard(found, index)
         for parent in map(c.catalog.by_id, found.parent_ids):
@@ -173,8 +172,6 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
 async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
     part, field = _part_at(c.catalog, address), _LISTS[address.part][0]
     match address.part:
-        case "foreign key":
-            return remove_foreign_keys(c, owner, [part])
         case "index" if part is owner.primary:
             return await without_primary_key(c, owner)
         case "index":

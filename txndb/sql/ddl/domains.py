@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from itertools import count
 
@@ -12,7 +13,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import target_schema_id
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TypeDesc
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
@@ -125,12 +126,22 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
     return replace(domain, checks=tuple(checks.values()))
 
 
+def _tables_that_use(c: DdlContext, type_id: int) -> Iterator[TableDesc]:
+    """Yield the tables that depend on a type, directly or through other types."""
+    for found in c.catalog.dependents(type_id):
+        if isinstance(found, TypeDesc):
+            yield from _tables_that_use(c, found.id)
+        elif isinstance(found, TableDesc):
+            users = (found, *c.catalog.with_columns_of_type(found.id))
+            yield from (user for user in users if isinstance(user, TableDesc))
+
+
 async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
     """Check a domain's stored values: in columns, array elements and fields, and under other domains too."""
     here = c.info.database_id
-    others = [replace(other, checks=(), not_null=False) for other in c.catalog.types(here)]
+    others = [replace(other, checks=(), not_null=False) for other in c.catalog.tracking(None).types(here)]
     st = c.statement(c.catalog.with_changes([*others, domain], ()))
-    for table in c.catalog.tables(here):
+    for table in {table.id: table for table in _tables_that_use(c, domain.id)}.values():
         values = [assign(st, Col(column_type(column), column.position), column) for column in table.columns]
         if tests := [value for value in values if not isinstance(value, Col)]:
             test = batch_project(

@@ -40,13 +40,13 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
         raise sql_error("55006", "cannot drop the currently open database")
     if found.name in ("defaultdb", "postgres"):
         raise sql_error("55006", f'database "{found.name}" cannot be dropped')
-    contents = c.catalog.contents(found.id)
+    contents = c.catalog.dependents(found.id)
     for one in contents:
         if isinstance(one, TableDesc):
             _discard_all(c, one)
         elif isinstance(one, SequenceDesc):
             c.txn.delete(sequence_key(one.id))
-    c.apply([], [one.id for one in (found, *contents)])
+    c.apply([], [found.id, *(one.id for one in contents)])
 
 
 def _discard_all(c: DdlContext, table: TableDesc) -> None:

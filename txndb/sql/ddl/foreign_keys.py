@@ -1,8 +1,4 @@
-"""Creating, validating and dropping foreign keys.
-
-The referencing table stores the constraint. The referenced table stores the ids of the referencing tables
-(`referenced_by`), so that a statement that changes its rows has looked those tables up (rule D9).
-"""
+"""Creating and validating foreign keys. Only the referencing table stores the constraint."""
 
 from __future__ import annotations
 
@@ -16,6 +12,7 @@ from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import schema_id_of
@@ -41,7 +38,7 @@ async def add_foreign_key(
     c: DdlContext, table: TableDesc, node: ast.ForeignKey, name: str, key_id: int, *, empty: bool = False
 ) -> TableDesc:
     """Return the table with the foreign key added. Its rows are validated unless it is empty or the key is NOT VALID.
-    The change to the referenced table's descriptor is applied here."""
+    The referenced table does not change, so foreign keys to it can be created side by side (rule D10)."""
     c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
     if table.strategy and not node.valid:
@@ -73,14 +70,11 @@ async def add_foreign_key(
         node.valid,
     )
     made = msgspec.structs.replace(table, foreign_keys=(*table.foreign_keys, desc))
-    if parent.id == table.id:
-        parent = made
-    if table.id not in parent.referenced_by:
-        parent = msgspec.structs.replace(parent, referenced_by=(*parent.referenced_by, table.id))
-    if parent.id == table.id:
-        made = parent
-    else:
-        c.apply([parent])
+    for partition in hierarchy_of(c.catalog, parent)[1:] if parent.strategy else ():
+        if not partition.ancestor_is_referenced and partition.id != table.id:
+            c.apply([msgspec.structs.replace(partition, ancestor_is_referenced=True)])
+    if parent.id in [above.id for above in ancestors_of(c.catalog, table)]:
+        made = msgspec.structs.replace(made, ancestor_is_referenced=True)
     if node.valid and not empty:
         await test_rows(c, made, desc)
     return made
@@ -202,32 +196,7 @@ def _changes_value(node: ast.ForeignKey) -> bool:
     )
 
 
-# --- dropping
-
-
-def remove_foreign_keys(c: DdlContext, table: TableDesc, gone: Sequence[ForeignKeyDesc]) -> TableDesc:
-    """Return the table without the foreign keys in `gone`. Changes to the referenced tables are applied here."""
-    kept = tuple(key for key in table.foreign_keys if key not in gone)
-    table = msgspec.structs.replace(table, foreign_keys=kept)
-    for parent_id in dict.fromkeys(key.table_id for key in gone):
-        if any(key.table_id == parent_id for key in kept):
-            continue
-        parent = table if parent_id == table.id else c.catalog.by_id(parent_id)
-        if isinstance(parent, TableDesc):
-            left = tuple(child for child in parent.referenced_by if child != table.id)
-            changed = msgspec.structs.replace(parent, referenced_by=left)
-            if parent_id == table.id:
-                table = changed
-            else:
-                c.apply([changed])
-    return table
-
-
 def referring(c: DdlContext, parent: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
     """Return the foreign keys that reference a table, each with its referencing table."""
-    found: list[tuple[TableDesc, ForeignKeyDesc]] = []
-    for child_id in parent.referenced_by:
-        child = parent if child_id == parent.id else c.catalog.by_id(child_id)
-        if isinstance(child, TableDesc):
-            found += [(child, key) for key in child.foreign_keys if key.table_id == parent.id]
-    return found
+    children = [parent, *(child for child in c.catalog.referencing(parent.id) if child.id != parent.id)]
+    return [(child, key) for child in children for key in child.foreign_keys if key.table_id == parent.id]

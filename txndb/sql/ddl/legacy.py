@@ -24,7 +24,7 @@ from txndb.sql.binder.dml import assign, next_value
 from txndb.sql.binder.printing import body_statements, definition_sql, view_sql
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition, Node, transformed
-from txndb.sql.catalog.dependencies import STORED_AS_TEXT, definitions_in, with_definitions
+from txndb.sql.catalog.dependencies import STORED_AS_TEXT, definitions_in, referenced_ids, with_definitions
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     ArgumentDesc,
@@ -41,6 +41,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
@@ -301,6 +302,23 @@ def write_texts(c: DdlContext, before: Catalog) -> None:
     c.apply([new for old, new in made if new != old])
 
 
+def _write_back_references(c: DdlContext, before: Catalog) -> None:
+    """Record in each table which tables refer to it, and whether it is a column's type, where older nodes look."""
+    catalog, ids = c.catalog.tracking(None), set()
+    for one in (one for change in c.catalog.changes_since(before) for one in change):
+        if isinstance(one, TableDesc | TypeDesc):
+            ids |= {one.id, *referenced_ids(one), *row_types_in(one.columns)}
+    for table in map(catalog.by_id, sorted(ids)):
+        if isinstance(table, TableDesc):
+            made = replace(
+                table,
+                referenced_by=tuple(child.id for child in catalog.referencing(table.id)),
+                is_column_type=bool(catalog.with_columns_of_type(table.id)),
+            )
+            if made != table and c.catalog.by_id(table.id):  # the look-up puts the table in the read set
+                c.apply([made])
+
+
 def _without_texts(owner: Any) -> Descriptor:
     if isinstance(owner, ExtensionDesc):
         return replace(owner, listed=False)
@@ -338,6 +356,8 @@ def migrate(c: DdlContext) -> None:
 
 def store_changes(c: DdlContext, before: Catalog) -> None:
     """End a DDL statement by giving the catalog the form that the cluster's version asks for."""
+    if c.kv.version_in_use < Since.DERIVED_BACK_REFERENCES:
+        _write_back_references(c, before)
     if c.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
         _write_extension_lists(c, before)
         write_texts(c, before)

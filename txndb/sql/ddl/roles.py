@@ -159,27 +159,26 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
         raise sql_error(
             "2BP01", f"cannot drop role {role.name} because it is required by the database system"
         )
-    role_dependencies = [
-        tie if database.id == c.info.database_id else f"objects in database {database.name}"
-        for database in c.catalog.databases()
-        for found in (database, *c.catalog.contents(database.id))
-        for tie in _role_dependencies(found, role.id)
-    ]
-    if role_dependencies:
+    dependents = c.catalog.dependents(role.id)
+    reasons = []
+    for found in dependents:
+        if not isinstance(found, RoleDesc):
+            database = c.catalog.descriptors[getattr(found, "database_id", found.id)]
+            elsewhere = database.id != c.info.database_id and f"objects in database {database.name}"
+            reasons += [elsewhere or reason for reason in _role_dependencies(found, role.id)]
+    if reasons:
         message = f'role "{role.name}" cannot be dropped because some objects depend on it'
-        raise sql_error("2BP01", message, detail="\n".join(dict.fromkeys(role_dependencies)))
-    for other in c.catalog.roles():
-        kept = tuple(
-            replace(one, grantor_id=ROOT_ROLE_ID) if one.grantor_id == role.id else one
-            for one in other.memberships
-            if one.role_id != role.id
-        )
-        if kept != other.memberships:
-            c.apply([replace(other, memberships=kept)])
-    for database in c.catalog.databases():
-        settings = tuple(one for one in database.settings if one.role_id != role.id)
-        if settings != database.settings:
-            c.apply([replace(database, settings=settings)])
+        raise sql_error("2BP01", message, detail="\n".join(dict.fromkeys(reasons)))
+    for other in dependents:
+        if isinstance(other, RoleDesc):
+            memberships = tuple(
+                replace(one, grantor_id=ROOT_ROLE_ID) if one.grantor_id == role.id else one
+                for one in other.memberships
+                if one.role_id != role.id
+            )
+            c.apply([replace(other, memberships=memberships)])
+        elif isinstance(other, DatabaseDesc):
+            c.apply([replace(other, settings=tuple(one for one in other.settings if one.role_id != role.id))])
     c.apply([], [role.id])
 
 

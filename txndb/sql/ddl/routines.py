@@ -234,8 +234,8 @@ def _types(arguments: Iterable[ArgumentDesc]) -> list[tuple[int, int]]:
 
 
 def _same_signature(c: DdlContext, function: FunctionDesc) -> FunctionDesc | None:
-    for other in c.catalog.overloads(c.info.database_id, function.name):
-        if other.schema_id == function.schema_id and _types(other.inputs) == _types(function.inputs):
+    for other in c.catalog.overloads(c.info.database_id, function.name, function.schema_id):
+        if _types(other.inputs) == _types(function.inputs):
             return other
     return None
 

@@ -25,13 +25,10 @@ _KINDS: Final = ("ndistinct", "dependencies", "mcv")
 
 
 def _find(c: DdlContext, schemas: Iterable[str], name: str) -> tuple[TableDesc, StatisticsDesc] | None:
-    found = {
-        _schema(c, table): (table, one)
-        for table in c.catalog.tables(c.info.database_id)
-        for one in table.statistics
-        if one.name == name
-    }
-    return next((found[schema] for schema in schemas if schema in found), None)
+    for schema in filter(None, (c.catalog.schema(one, c.info.database_id) for one in schemas)):
+        if table := c.catalog.table_with_statistics(c.info.database_id, name, schema.id):
+            return table, next(one for one in table.statistics if one.name == name)
+    return None
 
 
 def _schema(c: DdlContext, table: TableDesc) -> str:

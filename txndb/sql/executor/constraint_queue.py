@@ -52,7 +52,11 @@ async def _follow(changed: RowChanges, x: ExecContext) -> None:
         for index in codec.secondary:
             if index.index.deferral or index.index.operators:
                 await _check_unique(codec, index, old, new, x)
-    if old and table.referenced_by and (not new or _is_assigned(keyed_columns(table), old, new)):
+    if (
+        old
+        and x.catalog.is_referenced(table.id)
+        and (not new or _is_assigned(keyed_columns(table), old, new))
+    ):
         for reference in references_to(x.catalog, table):
             await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
     if (

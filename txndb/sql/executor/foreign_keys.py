@@ -226,7 +226,7 @@ class Reference:
             delete = (
                 (await self._begin_action((), (), x)).run_referential_action
                 if self.child.table.triggers or self.child.table.strategy
-                else RowWriter(self.child).delete
+                else RowWriter(x.catalog, self.child).delete
             )
             async for rows in self._children(gone, x, Lock.EXCLUSIVE):
                 await delete(rows, x)
@@ -473,9 +473,7 @@ def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Re
 def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     """The foreign keys to a table, in the order in which they act."""
     found: list[Reference] = []
-    for child_id in table.referenced_by:
-        child = catalog.by_id(child_id)
-        assert isinstance(child, TableDesc)
+    for child in catalog.referencing(table.id):
         keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
         found += [reference_of(catalog, child, desc) for desc in keys]
     return sorted(found, key=lambda reference: reference.desc.id)

@@ -23,6 +23,7 @@ from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Batch, Codegen, Row, batch_assign
 from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.operators.base import Rows
@@ -163,11 +164,11 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
     ).restrict_detail_to(table, index.columns)
 
 
-def has_after_checks(table: TableDesc) -> bool:
+def has_after_checks(catalog: Catalog, table: TableDesc) -> bool:
     """Whether anything follows from a change of its rows."""
     return bool(
         table.foreign_keys
-        or table.referenced_by
+        or catalog.is_referenced(table.id)
         or table.ancestor_is_referenced
         or any(index.deferral or index.operators for index in table.indexes)
     )
@@ -176,7 +177,7 @@ def has_after_checks(table: TableDesc) -> bool:
 class RowWriter:
     """Writes rows of one table as they are stored, complete and tested."""
 
-    def __init__(self, codec: TableCodec, generated: Collection[int] = ()) -> None:
+    def __init__(self, catalog: Catalog, codec: TableCodec, generated: Collection[int] = ()) -> None:
         self.codec = codec
         self._unchanged = [
             c.position for c in codec.table.columns if c.virtual and c.position not in generated
@@ -184,7 +185,7 @@ class RowWriter:
         """The index expressions that an update does not compute again, because it assigns none of their inputs."""
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.partial = any(c.where >= 0 for c in codec.secondary)
-        self.queues_after_checks = has_after_checks(codec.table)
+        self.queues_after_checks = has_after_checks(catalog, codec.table)
 
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
         """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""

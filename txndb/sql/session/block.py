@@ -20,7 +20,7 @@ from txndb.errors import (
 from txndb.ids import Timestamp
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
-from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.readset import LookupKey, older_spelling
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred
@@ -406,6 +406,8 @@ class Block:
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None
                     self.lease.changes = write_set(self.base, self.catalog)
+                    if self.services.kv.version_in_use < Since.SCOPED_LOOKUP_KEYS:
+                        self.lease.changes |= set(map(older_spelling, self.lease.changes))
                     await self.services.leases.revoke(self.txn, self.lease)
                     if self.advisory_lease is not None:
                         self.txn.commit_within(self.advisory_lease)

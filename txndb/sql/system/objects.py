@@ -163,7 +163,9 @@ def pg_class(view: View) -> Iterator[Row]:
             "relam": 0 if table.strategy else HEAP,
             "relnatts": _attribute_count(table),
             "relhasindex": table.has_primary_key or bool(table.indexes),
-            "relhastriggers": bool(table.foreign_keys or table.referenced_by or table.triggers),
+            "relhastriggers": bool(
+                table.foreign_keys or view.catalog.is_referenced(table.id) or table.triggers
+            ),
             "relchecks": len(table.checks),
             "relreplident": "d",
             "relispopulated": table.populated,

@@ -36,7 +36,7 @@ def pg_tables(view: View) -> Iterator[Row]:
             "tableowner": role_name(view.catalog, table.owner_id),
             "hasindexes": table.has_primary_key or bool(table.indexes),
             "hasrules": False,
-            "hastriggers": bool(table.triggers or table.foreign_keys or table.referenced_by),
+            "hastriggers": bool(table.triggers or table.foreign_keys or view.catalog.is_referenced(table.id)),
             "rowsecurity": table.row_security,
         }
 

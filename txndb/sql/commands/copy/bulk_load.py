@@ -42,7 +42,9 @@ async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | 
     kv, txn, table = block.services.kv, block.txn, target.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
         return None
-    if table.strategy or has_after_checks(table):  # a partitioned table routes its rows to partitions
+    if table.strategy or has_after_checks(
+        block.base, table
+    ):  # a partitioned table routes its rows to partitions
         return None
     known = block.base.by_id(table.id)
     if isinstance(known, TableDesc) and not set(known.index_ids).isdisjoint(table.index_ids):

@@ -147,7 +147,7 @@ class CopyFrom:
         table = found.operator.target.table
         self.found = found
         self.checks_at_end = (
-            table.id in table.referenced_by
+            any(key.table_id == table.id for key in table.foreign_keys)
             or bool(table.strategy)
             or table.ancestor_is_referenced
             or found.calls

@@ -87,11 +87,11 @@ def _is_of_system(c: DdlContext, node: Grant, name: ast.Name) -> bool:
 
 def _all_in(c: DdlContext, node: Grant, name: str) -> Iterator[Owned]:
     schema = cast(SchemaDesc, find_schema(c, *c.info.schemas_to_search(c.catalog, name)))
-    for found in c.catalog.contents(c.info.database_id):
+    for found in cast(list[Owned], c.catalog.in_schema(c.info.database_id, schema.id)):
         other = isinstance(found, FunctionDesc) and node.kind == (
             "FUNCTION" if found.procedure else "PROCEDURE"
         )
-        if kind_of(found) == _kind(node) and getattr(found, "schema_id", 0) == schema.id and not other:
+        if kind_of(found) == _kind(node) and not other:
             yield found
 
 

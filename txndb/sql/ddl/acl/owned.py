@@ -15,6 +15,7 @@ from txndb.sql.catalog.descriptors import (
     ROOT_ROLE_ID,
     Acl,
     DatabaseDesc,
+    RoleDesc,
     SchemaDesc,
     TableDesc,
 )
@@ -26,10 +27,21 @@ from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse.acltree import ChangeOwned
 
 
-def _everything(c: DdlContext) -> list[Owned]:
+def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
+    """Return the databases, and the objects of this one, that name one of the roles; and the schema `public`."""
     here, public = c.info.database_id, c.catalog.by_id(PUBLIC_SCHEMA_ID)
     assert isinstance(public, SchemaDesc)
-    return [*c.catalog.databases(), as_in(c.catalog, here, public), *c.catalog.contents(here)]
+    found = {one.id: one for role_id in sorted(role_ids) for one in c.catalog.dependents(role_id)}
+    others = [
+        one
+        for one in found.values()
+        if not isinstance(one, RoleDesc | DatabaseDesc) and one.database_id == here
+    ]
+    return [
+        *(one for one in found.values() if isinstance(one, DatabaseDesc)),
+        as_in(c.catalog, here, public),
+        *others,
+    ]
 
 
 async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
@@ -43,7 +55,9 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
         raise sql_error(
             "2BP01", f"cannot {verb} the objects of a role that is required by the database system"
         )
-    own = [one for one in _everything(c) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)]
+    own = [
+        one for one in _dependents(c, ids) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)
+    ]
     if heir is not None:
         for found in own:
             hand_over(c, found, heir)
@@ -52,7 +66,7 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
     await drop_objects(
         c, [Address(one.id) for one in own if getattr(one, "database_id", 0)], cascade=node.cascade
     )
-    store_acls(c, [left for found in _everything(c) if (left := _strip_roles(c, found, ids)) != found])
+    store_acls(c, [left for found in _dependents(c, ids) if (left := _strip_roles(c, found, ids)) != found])
     return "DROP OWNED"
 
 

@@ -21,7 +21,7 @@ from txndb.sql.ddl.constraints import current_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import constraint_name, constraint_names
 from txndb.sql.ddl.definitions import define_when
-from txndb.sql.ddl.foreign_keys import remove_foreign_keys, test_rows
+from txndb.sql.ddl.foreign_keys import test_rows
 from txndb.sql.ddl.recursion.indexes import clone_indexes, register_partitioned_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
@@ -49,7 +49,7 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
             await _clone_foreign_keys(c, parent, current_table(c, child))
             await _clone_triggers(c, parent, current_table(c, child))
     for parent in _partitioned(c, before):
-        referenced = bool(parent.referenced_by) or parent.ancestor_is_referenced
+        referenced = bool(c.catalog.referencing(parent.id)) or parent.ancestor_is_referenced
         for child in children_of(c.catalog, parent):
             _put(c, replace(child, ancestor_is_referenced=referenced))
     for table in _changed(c, before):
@@ -104,7 +104,7 @@ def _parts(table: TableDesc) -> list[IndexDesc | ForeignKeyDesc | TriggerDesc]:
 
 async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
     known = {0, *(key.id for key in parent.foreign_keys)}
-    _put(c, remove_foreign_keys(c, child, [key for key in child.foreign_keys if key.parent_id not in known]))
+    _put(c, replace(child, foreign_keys=tuple(key for key in child.foreign_keys if key.parent_id in known)))
     for key in parent.foreign_keys:
         child = current_table(c, child)
         wanted = replace(
@@ -137,8 +137,6 @@ async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc)
         parts = [table.name, *(table.column_at(position).name for position in key.columns)]
         key = replace(key, name=constraint_name(table, None, parts, "fkey"))
     c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
-    other = table_of(c.catalog, key.table_id)
-    _put(c, replace(other, referenced_by=tuple(dict.fromkeys((*other.referenced_by, table.id)))))
     await test_rows(c, current_table(c, table), key)
 
 

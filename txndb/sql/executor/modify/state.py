@@ -195,7 +195,7 @@ class ModifyState:
         if self._dml.conflict is not None:
             raise FeatureNotSupportedError("ON CONFLICT DO UPDATE cannot move a row to another partition")
         for parent in takewhile(lambda table: table.id != root_id, ancestors_of(x.catalog, relation.table)):
-            if parent.referenced_by:
+            if x.catalog.is_referenced(parent.id):
                 raise FeatureNotSupportedError(
                     f'a row cannot move out of a partition of "{parent.name}", which a foreign key refers to'
                 )
@@ -210,7 +210,7 @@ class ModifyState:
 
     def _record_root_change(self, old: Row, new: Row | None) -> None:
         table = self._dml.target.table
-        if table.strategy and (table.referenced_by or table.ancestor_is_referenced):
+        if table.strategy and (self._x.catalog.is_referenced(table.id) or table.ancestor_is_referenced):
             (self._root_deletes if new is None else self._root_updates).old.append(old)
             if new is not None:
                 self._root_updates.new.append(new[: self._dml.width])
@@ -234,7 +234,7 @@ class ModifyState:
         root_id = 0 if self._dml.router is None else self._dml.target.table.id
         changes = [self._root_deletes, self._root_updates]
         for relation, state in self._states.items():
-            if has_after_checks(relation.table):
+            if has_after_checks(self._x.catalog, relation.table):
                 changes += [one._replace(below=root_id) for one in state.changes.values()]
         assert self._x.changed is not None  # see `Triggers`
         self._x.changed += [one for one in changes if one.old or one.new]

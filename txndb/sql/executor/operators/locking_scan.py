@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from txndb.errors import InternalError, LockTimeoutError
 from txndb.ranges.lockitems import tie_of
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import parents_of, reshaper, table_of
+from txndb.sql.catalog.inheritance import parents_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
@@ -44,8 +44,8 @@ def referenced_ties(catalog: Catalog, table: TableDesc) -> TiesOf | None:
         codec = table_codec(catalog, above)
         indexes = {
             index.id: None
-            for child_id in above.referenced_by
-            for key in table_of(catalog, child_id).foreign_keys
+            for child in catalog.referencing(above.id)
+            for key in child.foreign_keys
             if key.table_id == above.id and (index := above.referenced_index(key.referenced)) is not None
         }
         if above is table:
