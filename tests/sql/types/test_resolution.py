@@ -34,9 +34,9 @@ from txndb.sql.types.core import (
     UNKNOWN,
     VARCHAR,
     all_types,
-    numeric_precision_scale,
 )
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
+from txndb.sql.types.numeric.decimals import numeric_precision_scale
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import can_coerce, find_cast
-from txndb.sql.types.core import RECORD, UNKNOWN, SqlType, row_type, type_by_oid
+from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
 
 
@@ -172,7 +172,7 @@ def _defined(result: SqlType, defined: SqlType | None) -> SqlType:
 
 _POPULATING: Final = {
     f"{name}_populate_record{more}": oid
-    for name, oid in (("json", 114), ("jsonb", 3802))
+    for name, oid in (("json", JSON.oid), ("jsonb", JSONB.oid))
     for more in ("", "set")
 }
 

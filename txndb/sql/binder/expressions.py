@@ -73,9 +73,10 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.plan.logical import ApplyKind, Logical, Project, SortItem
-from txndb.sql.types import network
 from txndb.sql.types.core import (
     BOOL,
+    CIDR,
+    INET,
     INT4,
     ROW_TYPES,
     TEXT,
@@ -84,7 +85,6 @@ from txndb.sql.types.core import (
     array_of,
     element_of,
     row_type,
-    type_by_oid,
 )
 from txndb.sql.types.ordering import group_key
 
@@ -842,8 +842,8 @@ class ExprBinder:
         def body(left: Expr) -> Expr:
             equal = self.operator("=", left, right, node.pos)
             value = left if left.type.kind == "record" else equal.children()[0]  # coerced for the operator
-            if value.type.oid == network.CIDR:  # PostgreSQL compares it as INET
-                value = coerce(self.st, value, type_by_oid(network.INET), "i")
+            if value.type.oid == CIDR.oid:  # PostgreSQL compares it as INET
+                value = coerce(self.st, value, INET, "i")
             return Case(value.type, ((equal, Const(value.type, None)),), value)
 
         return _named(first, body)

@@ -44,7 +44,7 @@ from txndb.sql.plan.logical import (
     WorkingRows,
     is_volatile_plan,
 )
-from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
+from txndb.sql.types.core import BOOL, INT8, OID, SqlType, type_by_oid
 
 
 class QueryBinderForFrom(Protocol):
@@ -224,7 +224,7 @@ def _schema_of(st: BindContext, relation: Relation | VirtualTable) -> str:
 def _sequence_row(binder: QueryBinderForFrom, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
     """Bind a sequence as a relation with one row."""
     st = binder.st
-    oid = Const(type_by_oid(26), sequence.id)
+    oid = Const(OID, sequence.id)
     exprs = (
         fns.make_function(st, "pg_sequence_next", [oid], ()),
         Const(INT8, 0),

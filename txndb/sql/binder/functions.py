@@ -31,6 +31,7 @@ from txndb.sql.types.core import (
     INT2,
     INT4,
     INT8,
+    INTEGER_OIDS,
     INTERVAL,
     MULTIRANGES,
     NAME,
@@ -50,7 +51,6 @@ from txndb.sql.types.nested import multiranges
 from txndb.sql.types.ordering import compares, group_key
 
 INT4_MAX: Final = 2**31 - 1
-_INTEGERS: Final = {INT2.oid, INT4.oid, INT8.oid}
 
 
 def source_namespace() -> Mapping[str, Any]:
@@ -194,7 +194,7 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
 
 def _is_alike(one: SqlType, other: SqlType) -> bool:
     """Whether values of the two types compare without a cast, as integers of any width do."""
-    return one.oid == other.oid or {one.oid, other.oid} <= _INTEGERS
+    return one.oid == other.oid or {one.oid, other.oid} <= INTEGER_OIDS
 
 
 # --- functions

@@ -20,12 +20,11 @@ from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, visible_co
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.plan.logical import PartitionLevel
-from txndb.sql.types.core import BOOL, RECORD, type_by_oid
+from txndb.sql.types.core import BOOL, OID, RECORD
 
 TABLEOID: Final = "tableoid"
 PROBES: Final = 4
 """The number of columns from a join's other side that can constrain the index scans of child tables."""
-_OID: Final = type_by_oid(26)
 
 
 def has_descendants(table: TableDesc, *, only: bool) -> bool:
@@ -37,7 +36,7 @@ def expand_inheritance(table: TableDesc) -> TableDesc:
     """Return the append relation's descriptor. Its last two columns are a row's table id and the stored row."""
     at = table.next_position
     place = (
-        ColumnDesc(at, TABLEOID, _OID.oid, hidden=True, generated=ALWAYS_NULL),
+        ColumnDesc(at, TABLEOID, OID.oid, hidden=True, generated=ALWAYS_NULL),
         ColumnDesc(at + 1, "", RECORD.oid, hidden=True, generated=ALWAYS_NULL),
     )
     columns = [replace(column, not_null=False) for column in visible_columns(table).values()]
@@ -62,7 +61,7 @@ def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
     else:
         first = table.primary.columns[0]
         key = next(col for c, col in zip(table.columns, cols, strict=True) if c.position == first)
-        value = Case(_OID, ((IsTest(BOOL, key, "NULL", True), Const(_OID, table.id)),), Const(_OID, None))
+        value = Case(OID, ((IsTest(BOOL, key, "NULL", True), Const(OID, table.id)),), Const(OID, None))
     return ScopeColumn(TABLEOID, alias, value, starred=False, listed=False)
 
 

@@ -24,11 +24,24 @@ from txndb.sql.functions.lookup import not_unique
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
-from txndb.sql.types.core import ANY, SqlType, type_by_oid
+from txndb.sql.types.core import (
+    ANY,
+    ANYARRAY,
+    ANYCOMPATIBLE,
+    ANYCOMPATIBLEARRAY,
+    ANYELEMENT,
+    ANYENUM,
+    ANYNONARRAY,
+    SqlType,
+    type_by_oid,
+)
 
-_FAMILIES: Final = ((2277, 2283, 2776, 3500), (5077, 5078))
+_FAMILIES: Final = (
+    (ANYARRAY.oid, ANYELEMENT.oid, ANYNONARRAY.oid, ANYENUM.oid),
+    (ANYCOMPATIBLE.oid, ANYCOMPATIBLEARRAY.oid),
+)
 """The two families of polymorphic types, anyelement and anycompatible. Each resolves to one element type."""
-_ELEMENTS: Final = {2277: 2283, 5078: 5077}
+_ELEMENTS: Final = {ANYARRAY.oid: ANYELEMENT.oid, ANYCOMPATIBLEARRAY.oid: ANYCOMPATIBLE.oid}
 
 
 class Overload(NamedTuple):

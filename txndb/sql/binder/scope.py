@@ -22,8 +22,7 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchema
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import Logical
-from txndb.sql.types.builtin import TYPE_EXTENSIONS
-from txndb.sql.types.core import UNKNOWN, SqlType, is_type_name
+from txndb.sql.types.core import TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
 
 
 class ScopeColumn(msgspec.Struct):

@@ -19,11 +19,17 @@ from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions import arrays
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Subscript
-from txndb.sql.types.core import INT4, NAME, TEXT, SqlType, element_of, type_by_oid
+from txndb.sql.types.core import (
+    CHAR_INTERNAL,
+    INT4,
+    JSONB,
+    NAME,
+    TEXT,
+    SqlType,
+    element_of,
+)
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
-
-JSONB = type_by_oid(3802)
 
 
 class ExprBinderForSubscripts(Protocol):
@@ -104,7 +110,7 @@ def bind_access(binder: ExprBinderForSubscripts, node: Place, base: Expr | None 
     if base.type.oid == JSONB.oid:
         return _call(JSONB, "jsonb_subscript", [base, *_keys(binder, places)], access.subscripted)
     if base.type.oid == NAME.oid and isinstance(node, ast.Subscript) and len(places) == 1:
-        return _call(type_by_oid(18), "name_byte", [base, _index(binder, node.index)], _byte_of_name)
+        return _call(CHAR_INTERNAL, "name_byte", [base, _index(binder, node.index)], _byte_of_name)
     element = element_of(base.type)
     if element is None:
         raise _no_subscripts(base.type, inner.pos or node.pos)
@@ -113,7 +119,7 @@ def bind_access(binder: ExprBinderForSubscripts, node: Place, base: Expr | None 
         return _call(base.type, "array_slice", [base, *given], arrays.slicer(pattern))
     indexes = [_index(binder, place.index) for place in places if isinstance(place, ast.Subscript)]
     if len(indexes) == 1:
-        return Subscript(element, base, indexes[0], 0 if base.type.oid in (22, 30) else 1)
+        return Subscript(element, base, indexes[0], 0 if base.type.is_vector else 1)
     return _call(element, "array_element", [base, *indexes], arrays.element)
 
 

@@ -23,8 +23,21 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Expr, Frame, WindowCall, columns_of, transform, walk
 from txndb.sql.plan.logical import Logical, Window
-from txndb.sql.types import type_by_oid
-from txndb.sql.types.core import FLOAT8, INT4, INT8, NUMERIC, TIMESTAMP, UNKNOWN, SqlType
+from txndb.sql.types.core import (
+    DATE,
+    FLOAT4,
+    FLOAT8,
+    INT4,
+    INT8,
+    INTEGER_OIDS,
+    INTERVAL,
+    NUMERIC,
+    TIME,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNKNOWN,
+    SqlType,
+)
 
 
 class ExprBinderForWindows(Protocol):
@@ -52,7 +65,6 @@ class ExprBinderForWindows(Protocol):
 Windows = dict[str, ast.WindowSpec]
 """The named windows of a SELECT, each merged with the window that it builds on."""
 
-INTERVAL: Final = type_by_oid(1186)
 
 RANKS: Final = {
     "row_number": INT8,
@@ -257,15 +269,19 @@ def _defined_limit(end: str, limit: Any, value: Any) -> Any:
 
 def _measured(st: BindContext, key: Expr) -> Expr | None:
     """Cast a sort key to a type in which adding an offset cannot overflow. Return None if there is none."""
-    if key.type.oid in (INT8.oid, INT4.oid, 21):
+    if key.type.oid in INTEGER_OIDS:
         return coerce(st, key, NUMERIC, "i")
-    if key.type.oid == 1082:
+    if key.type.oid == DATE.oid:
         return coerce(st, key, TIMESTAMP, "i")
-    if key.type.oid == 1083:  # a frame does not wrap around midnight
+    if key.type.oid == TIME.oid:  # a frame does not wrap around midnight
         return coerce(st, key, INTERVAL, "e")
-    if key.type.oid == 700:
+    if key.type.oid == FLOAT4.oid:
         return coerce(st, key, FLOAT8, "i")
-    return key if key.type.oid in (701, 1700, 1114, 1184, 1186) else None
+    return (
+        key
+        if key.type.oid in (FLOAT8.oid, NUMERIC.oid, TIMESTAMP.oid, TIMESTAMPTZ.oid, INTERVAL.oid)
+        else None
+    )
 
 
 def add_windows(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical, list[Expr]]:

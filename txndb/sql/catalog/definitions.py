@@ -27,8 +27,7 @@ import msgspec
 
 from txndb.errors import StoreError
 from txndb.sql.functions.extensions import EXTENSIONS, EXTENSIONS_BY_ID
-from txndb.sql.types.builtin import type_extension
-from txndb.sql.types.core import USER_TYPES, type_owner
+from txndb.sql.types.core import USER_TYPES, type_extension, type_owner
 
 FORMAT_VERSION: Final = 1
 WHOLE_OBJECT: Final = -1

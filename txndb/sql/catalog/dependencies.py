@@ -29,8 +29,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS, EXTENSIONS
-from txndb.sql.types.builtin import type_extension
-from txndb.sql.types.core import TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_owner
+from txndb.sql.types.core import TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_extension, type_owner
 
 D = TypeVar("D")
 Part = Literal[

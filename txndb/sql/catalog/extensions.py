@@ -12,8 +12,7 @@ from collections.abc import Callable, Sequence
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
-from txndb.sql.types.builtin import TYPE_EXTENSIONS, type_extension
-from txndb.sql.types.core import format_type, type_by_oid
+from txndb.sql.types.core import TYPE_EXTENSIONS, format_type, type_by_oid, type_extension
 from txndb.sql.types.text.strings import quote_ident
 
 

@@ -22,8 +22,7 @@ from txndb.sql.catalog.extensions import names_member_type, schemas_before, type
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.types.builtin import TYPE_EXTENSIONS
-from txndb.sql.types.core import USER_TYPES, find_type, format_type, lookup_type, type_owner
+from txndb.sql.types.core import TYPE_EXTENSIONS, USER_TYPES, find_type, format_type, lookup_type, type_owner
 from txndb.sql.types.text.strings import quote_ident
 
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')

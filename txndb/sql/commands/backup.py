@@ -30,7 +30,8 @@ from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.asof import EPOCH_2000_US, as_of_timestamp
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.types.core import INT8, NAME_BYTES_MAX, TIMESTAMPTZ
+from txndb.sql.types.core import INT8, TIMESTAMPTZ
+from txndb.sql.types.representations import NAME_BYTES_MAX
 from txndb.versions import Since
 
 _COLUMNS: Final = (

@@ -23,7 +23,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CreateAggregate, Formal
 from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
-from txndb.sql.types.core import UUID, SqlType, type_by_oid
+from txndb.sql.types.core import ANYARRAY, ANYELEMENT, UUID, SqlType, type_by_oid
 
 _OPTIONS: Final = ("sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra")
 _HINTS: Final = (
@@ -111,7 +111,11 @@ def _computation(
     final = None
     if "finalfunc" in said:
         final, call = _callee(c, _named(said, "finalfunc"), cols if extra else cols[:1])
-    general = {_example(oid).oid: oid for oid in (2277, 2283, *oids)} if POLYMORPHIC & {*oids} else {}
+    general = (
+        {_example(oid).oid: oid for oid in (ANYARRAY.oid, ANYELEMENT.oid, *oids)}
+        if POLYMORPHIC & {*oids}
+        else {}
+    )
     return AggregateDesc(state_oid, step, final, start, extra), general.get(call.type.oid, call.type.oid)
 
 

@@ -51,7 +51,7 @@ from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row, TableCodec, column_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
-from txndb.sql.types.core import USER_TYPES
+from txndb.sql.types.core import INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
 
 
 def column_of(table: TableDesc, name: str) -> ColumnDesc:
@@ -183,11 +183,11 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
 
 def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
     """Whether every stored value of the old type is already a valid value of the new type."""
-    if old.oid == new.oid == 1700:
+    if old.oid == new.oid == NUMERIC.oid:
         return new.typmod < 0
-    if {old.oid, new.oid} <= {20, 21, 23}:
+    if {old.oid, new.oid} <= INTEGER_OIDS:
         return old.length <= new.length
-    if {old.oid, new.oid} <= {25, 1043}:
+    if {old.oid, new.oid} <= TEXT_OIDS:
         return new.typmod < 0 or 0 <= old.typmod <= new.typmod
     return old.oid == new.oid and old.typmod == new.typmod
 
@@ -354,7 +354,7 @@ async def _add_identity(
     c: DdlContext, table: TableDesc, column: ColumnDesc, action: ast.SetIdentity
 ) -> TableDesc:
     named = f'column "{column.name}" of relation "{table.name}"'
-    if column.type_oid not in (20, 21, 23):
+    if column.type_oid not in INTEGER_OIDS:
         raise sql_error("22023", "identity column type must be smallint, integer, or bigint")
     if not column.not_null:
         raise sql_error("55000", f"{named} must be declared NOT NULL before identity can be added")

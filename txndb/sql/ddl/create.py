@@ -41,16 +41,22 @@ from txndb.sql.ddl.sequences import with_options
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.types.builtin import DEFINITIONS
-from txndb.sql.types.core import INT8, MULTIRANGES, RANGE_ELEMENTS, USER_TYPES, SqlType, type_by_oid
+from txndb.sql.types.core import (
+    DEFINITIONS,
+    INT2,
+    INT4,
+    INT8,
+    INTEGER_OIDS,
+    USER_TYPES,
+    SqlType,
+    type_by_oid,
+)
 from txndb.versions import Since
 
 NAME_BYTES_MAX = 63
-SERIAL = {"serial": 23, "serial4": 23, "bigserial": 20, "serial8": 20, "smallserial": 21, "serial2": 21}
+SERIAL = {"serial": INT4.oid, "bigserial": INT8.oid, "smallserial": INT2.oid}
+SERIAL |= {f"serial{one.length}": one.oid for one in (INT2, INT4, INT8)}
 _SYSTEM_COLUMNS = frozenset(SYSTEM_COLUMNS)
-_STORABLE = (16, 17, 19, 20, 21, 23, 25, 26, 700, 701, 1042, 1043, 1082, 1114, 1184, 1700, 2950)
-_STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *MULTIRANGES, *(oid for oid in DEFINITIONS if oid != 4072))
-"""These types, and arrays of any storable type, need cluster version 3."""
 _UNPLACED = 1 << 30
 
 
@@ -198,14 +204,14 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     return "CREATE TABLE"
 
 
-def _element(type_: SqlType) -> int:
-    return type_.element if type_.category == "A" and type_.array == 0 else type_.oid
+def _stored_since(type_: SqlType) -> int:
+    element = type_.oid if type_.is_vector else type_.element or type_.oid
+    return 1 if element >= USER_TYPES else DEFINITIONS[element].stored_since
 
 
 def is_storable(type_: SqlType) -> bool:
     """Whether a column may have this type."""
-    element = _element(type_)
-    return element in _STORABLE or element in _STORABLE_SINCE_3 or element >= USER_TYPES
+    return _stored_since(type_) > 0
 
 
 def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
@@ -214,10 +220,9 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
     if serial is not None:
         return serial, -1, True
     type_ = resolve_type_name(c.statement(), node)
-    element = _element(type_)
     if not is_storable(type_):
         raise FeatureNotSupportedError(f"columns of type {type_} are not supported yet", position=node.pos)
-    if type_.element or element in _STORABLE_SINCE_3:
+    if type_.element or _stored_since(type_) > 1:
         c.needs(f"columns of type {type_.base}", node.pos)
     return type_.oid, type_.typmod, False
 
@@ -238,7 +243,7 @@ def _check_identity(
     if serial or any(isinstance(one, ast.DefaultValue) for one in definition.constraints):
         place = 0 if serial else node.pos
         raise sql_error("42601", f"both default and identity specified for {of}", position=place)
-    if type_oid not in (20, 21, 23):
+    if type_oid not in INTEGER_OIDS:
         raise sql_error("22023", "identity column type must be smallint, integer, or bigint")
 
 

@@ -17,7 +17,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.index_values import ENTRIES
 from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
-from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.core import BPCHAR, type_by_oid
 from txndb.sql.types.ordering import key_form
 
 
@@ -86,7 +86,7 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
                     break
                 value, at = decode_element(key, at, descending)
                 type_ = type_by_oid(found.column_at(position).type_oid)
-                if value is not None and type_.oid != 1042 and (index.opclasses or key_form(type_)):
+                if value is not None and type_.oid != BPCHAR.oid and (index.opclasses or key_form(type_)):
                     parts.append(
                         value.hex() if isinstance(value, bytes) else str(value)
                     )  # the key holds a derived form, not the value

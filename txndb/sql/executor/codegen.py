@@ -55,7 +55,7 @@ from txndb.sql.plan.expr import (
     Subscript,
     walk,
 )
-from txndb.sql.types.core import BOOL, RECORD
+from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, INT2, INT4, INT8, INTEGER_OIDS, NUMERIC, RECORD
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
 
@@ -480,7 +480,11 @@ def cannot_fail(cast: Call) -> bool:
     source, target = cast.args[0].type, cast.type
     if cast.name.startswith("relabel"):
         return True
-    if source.oid not in (20, 21, 23) or target.oid not in (20, 21, 23, 700, 701, 1700) or target.typmod >= 0:
+    if (
+        source.oid not in INTEGER_OIDS
+        or target.oid not in (INT8.oid, INT2.oid, INT4.oid, FLOAT4.oid, FLOAT8.oid, NUMERIC.oid)
+        or target.typmod >= 0
+    ):
         return False
     return target.kind in ("decimal", "float") or target.length >= source.length
 

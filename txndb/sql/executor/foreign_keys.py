@@ -41,8 +41,7 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
-from txndb.sql.types.builtin import DEFINITIONS
-from txndb.sql.types.core import BOOL
+from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.txn.api import Lock, Txn
 
@@ -435,7 +434,7 @@ class Reference:
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
     """Return whether equal values of the types have one representation, as integers, texts, and INET and CIDR do."""
     same_kind = child.kind == parent.kind and child.category == parent.category
-    plain = child.oid not in DEFINITIONS and parent.oid not in DEFINITIONS  # unlike MONEY and CITEXT
+    plain = {child.oid, parent.oid}.isdisjoint((MONEY.oid, CITEXT.oid))
     return child.oid == parent.oid or (
         same_kind and (child.category == "I" or (plain and child.category in "NS"))
     )

@@ -29,7 +29,7 @@ from txndb.sql.executor.composites import with_composites
 from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.optimizer.access_paths import stored_positions
-from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.core import BPCHAR, SqlType, type_by_oid
 from txndb.sql.types.ordering import key_form
 
 Row = tuple[Any, ...]
@@ -204,7 +204,7 @@ class TableCodec:
             self.types[column.position] = type_
             if column.missing is not None:
                 missing[column.position] = types.parse_text(type_, column.missing)
-            if type_.oid == 1042:
+            if type_.oid == BPCHAR.oid:
                 pads.add(column.position)
             elif (found := key_form(type_)) is not None:
                 formed[column.position] = found

@@ -18,7 +18,6 @@ from txndb.sql.functions.definition import (
     skip_null,
 )
 from txndb.sql.types.arithmetic import float_add
-from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.casts import int8_of
 from txndb.sql.types.core import (
     ANY,
@@ -26,6 +25,7 @@ from txndb.sql.types.core import (
     ANYENUM,
     BOOL,
     BYTEA,
+    DEFINITIONS,
     FLOAT4,
     FLOAT8,
     INT2,
@@ -40,7 +40,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.ordering import sort_key
-from txndb.sql.types.textio import to_single
+from txndb.sql.types.representations import to_single
 
 
 def _sum_step(state: int | None, value: int) -> int:
@@ -118,8 +118,7 @@ def _extreme_step(smallest: bool, types: Types) -> Implementation:
 def _extremes(name: str, smallest: bool) -> Iterator[Aggregate]:
     step = Generic(partial(_extreme_step, smallest))
     combine = Generic(lambda types: skip_null(step(types)))
-    ordered = [20, 21, 23, 25, 26, 700, 701, 1042, 1082, 1114, 1184, 1186, 1700]
-    ordered += [oid for oid, d in DEFINITIONS.items() if d.ordered and d.extremes]
+    ordered = [oid for oid, one in DEFINITIONS.items() if one.extremes]
     for t in (ANYARRAY, ANYENUM, *map(type_by_oid, ordered)):
         yield Aggregate(name, (t,), t, step, combine=combine)
 

@@ -12,8 +12,8 @@ from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
+from txndb.sql.types.representations import decode_text
 from txndb.sql.types.text import patterns, strings
-from txndb.sql.types.textio import decode_text
 
 
 def _checked_index(size: int, index: int) -> int:

@@ -18,16 +18,14 @@ from txndb.sql.functions.definition import (
     identity,
 )
 from txndb.sql.types import arithmetic, casts
-from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.core import (
     ANY,
     ANYARRAY,
     ANYENUM,
     BOOL,
     BPCHAR,
-    BYTEA,
-    CHAR_INTERNAL,
     DATE,
+    DEFINITIONS,
     FLOAT4,
     FLOAT8,
     INT2,
@@ -36,17 +34,15 @@ from txndb.sql.types.core import (
     INTERVAL,
     NAME,
     NUMERIC,
-    OID,
     OIDVECTOR,
     RECORD,
     REGTYPE,
     TEXT,
     TIMESTAMP,
     TIMESTAMPTZ,
-    UUID,
     XID,
     SqlType,
-    all_types,
+    type_by_oid,
 )
 from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals
@@ -55,26 +51,7 @@ from txndb.sql.types.ordering import record_key, sort_key
 Test = Callable[[Any, Any], bool]
 
 WORDS: Final = {"=": "eq", "<>": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
-_TYPES: Final = (
-    *(
-        BOOL,
-        BYTEA,
-        CHAR_INTERNAL,
-        NAME,
-        INT8,
-        INT2,
-        INT4,
-        TEXT,
-        OID,
-        DATE,
-        TIMESTAMP,
-        TIMESTAMPTZ,
-        UUID,
-        BPCHAR,
-        INTERVAL,
-    ),
-    *(t for t in all_types() if t.category == "R" or (t.oid in DEFINITIONS and DEFINITIONS[t.oid].ordered)),
-)
+_TYPES: Final = [type_by_oid(oid) for oid, one in DEFINITIONS.items() if one.comparisons]
 _KEY_SOURCES: Final = {BPCHAR: "{}.rstrip(' ')", INTERVAL: "interval_key({})"}
 
 

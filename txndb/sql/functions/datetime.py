@@ -86,7 +86,7 @@ def _overlaps() -> Iterator[Function]:
     """OVERLAPS takes two periods, each a start and either an end or a length."""
     for t in (TIMESTAMP, TIMESTAMPTZ, TIME, TIMETZ):
         for first, second in product((t,) if t == TIMETZ else (t, INTERVAL), repeat=2):
-            fn = fns.overlapper(t.oid, first == INTERVAL, second == INTERVAL)
+            fn = fns.overlapper(t.name, first == INTERVAL, second == INTERVAL)
             needs = "session" if t == TIMESTAMPTZ and INTERVAL in (first, second) else None
             yield Function("overlaps", (t, first, t, second), BOOL, fn, strict=False, needs=needs)
 

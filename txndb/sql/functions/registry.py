@@ -27,7 +27,7 @@ from txndb.sql.functions import (
     text_search,
 )
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, SetFunction
-from txndb.sql.types.builtin import type_extension
+from txndb.sql.types.core import type_extension
 
 B = TypeVar("B", bound=Builtin)
 

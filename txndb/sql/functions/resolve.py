@@ -15,12 +15,29 @@ from typing import Final, Protocol, TypeVar
 
 from txndb.errors import sql_error
 from txndb.sql.types.casts import can_coerce, find_cast
-from txndb.sql.types.core import TEXT, SqlType, array_of, element_of, find_type, type_by_oid
+from txndb.sql.types.core import (
+    ANY,
+    ANYARRAY,
+    ANYCOMPATIBLE,
+    ANYCOMPATIBLEARRAY,
+    ANYELEMENT,
+    ANYENUM,
+    ANYNONARRAY,
+    TEXT,
+    UNKNOWN,
+    SqlType,
+    array_of,
+    element_of,
+    find_type,
+    type_by_oid,
+)
 
-UNKNOWN_OID: Final = 705
-POLYMORPHIC: Final = frozenset((2277, 2283, 2776, 3500, 5077, 5078))
-_ARRAYS: Final = frozenset((2277, 5078))
-_COMPATIBLE: Final = frozenset((5077, 5078))
+UNKNOWN_OID: Final = UNKNOWN.oid
+POLYMORPHIC: Final = frozenset(
+    (ANYARRAY.oid, ANYELEMENT.oid, ANYNONARRAY.oid, ANYENUM.oid, ANYCOMPATIBLE.oid, ANYCOMPATIBLEARRAY.oid)
+)
+_ARRAYS: Final = frozenset((ANYARRAY.oid, ANYCOMPATIBLEARRAY.oid))
+_COMPATIBLE: Final = frozenset((ANYCOMPATIBLE.oid, ANYCOMPATIBLEARRAY.oid))
 
 
 class Candidate(Protocol):
@@ -168,7 +185,7 @@ def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> Sq
 
 def concrete(oid: int, element: SqlType | None, actual: SqlType | None = None) -> SqlType:
     """A declared type with the polymorphic binding put in; `"any"` stays what the argument is."""
-    if oid == 2276 and actual is not None:
+    if oid == ANY.oid and actual is not None:
         return actual
     if oid not in POLYMORPHIC or element is None:
         return type_by_oid(oid)

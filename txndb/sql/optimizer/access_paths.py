@@ -29,7 +29,7 @@ from txndb.sql.plan.expr import (
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import Bounds, IndexScan, InvertedSearch
 from txndb.sql.types import gin_keys
-from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.core import NAME, TEXT, TEXT_OIDS, VARCHAR, type_by_oid
 
 TABLE_ROWS = 10_000.0
 EQUAL_SELECTIVITY = 0.005
@@ -71,7 +71,11 @@ def strip_widening(expr: Expr) -> Expr:
         if inner.type.oid in integers and expr.type.oid in integers:
             if integers.index(inner.type.oid) > integers.index(expr.type.oid):
                 break
-        elif not (inner.type.oid in (1043, 25, 19) and expr.type.oid in (25, 1043) and expr.type.typmod < 0):
+        elif not (
+            inner.type.oid in (VARCHAR.oid, TEXT.oid, NAME.oid)
+            and expr.type.oid in TEXT_OIDS
+            and expr.type.typmod < 0
+        ):
             break
         expr = inner
     return expr

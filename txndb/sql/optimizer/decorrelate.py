@@ -16,6 +16,7 @@ import msgspec
 
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Call, Col, Expr, Param, columns_of, conjuncts, transform, walk
+from txndb.sql.types.core import INTEGER_OIDS
 
 Pair = tuple[Expr, Expr]
 """An expression over the subquery's rows, and the expression over the outer row that it must equal."""
@@ -87,7 +88,7 @@ def _pair(condition: Expr, outer: dict[int, Col]) -> Pair | None:
     a, b = condition.args
     if _is_correlated(a, outer):
         a, b = b, a
-    same = a.type.oid == b.type.oid or {a.type.oid, b.type.oid} <= {20, 21, 23}
+    same = a.type.oid == b.type.oid or {a.type.oid, b.type.oid} <= INTEGER_OIDS
     if (
         _is_correlated(a, outer)
         or columns_of(b)

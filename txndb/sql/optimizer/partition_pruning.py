@@ -12,7 +12,7 @@ from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.optimizer.access_paths import strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
 from txndb.sql.plan.logical import PartitionLevel
-from txndb.sql.types.core import SqlType, element_of
+from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of
 
 Test = Callable[[Sequence[Any]], set[int]]
 """A function from the evaluated `Pruning.values` to the partitions of one table that may have matching rows."""
@@ -113,4 +113,4 @@ def _compares_key(key: Expr, side: Expr, value: Expr, type_: SqlType | None) -> 
     if type_ is None or key not in (side, strip_widening(side)) or columns_of(value) or is_volatile(value):
         return False
     oids = {key.type.oid, side.type.oid, type_.oid}
-    return len(oids) == 1 or oids <= {20, 21, 23} or oids <= {25, 1043}
+    return len(oids) == 1 or oids <= INTEGER_OIDS or oids <= TEXT_OIDS

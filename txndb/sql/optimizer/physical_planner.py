@@ -51,7 +51,7 @@ from txndb.sql.plan.physical import (
     WindowRows,
     WorkingTable,
 )
-from txndb.sql.types.core import INT8
+from txndb.sql.types.core import BPCHAR, INT8, INTEGER_OIDS
 
 GROUP_SHARE = 0.1
 APPEND_LOOKUPS_MAX = 100
@@ -239,7 +239,7 @@ def _wanted(items: Sequence[lo.SortItem]) -> Wanted | None:
         if (
             not isinstance(item.expr, Col)
             or item.nulls_first != item.descending
-            or item.expr.type.oid == 1042
+            or item.expr.type.oid == BPCHAR.oid
         ):
             return None
         wanted.append((item.expr.id, item.descending))
@@ -562,7 +562,7 @@ def _equalities(node: lo.Join) -> tuple[list[tuple[Expr, Expr]], list[Expr]]:
         if isinstance(condition, Call) and condition.operator and condition.name == "=":
             a, b = condition.args
             used_a, used_b = columns_of(a).keys(), columns_of(b).keys()
-            same = a.type.oid == b.type.oid or (a.type.oid in (20, 21, 23) and b.type.oid in (20, 21, 23))
+            same = a.type.oid == b.type.oid or (a.type.oid in INTEGER_OIDS and b.type.oid in INTEGER_OIDS)
             if same and used_a and used_b and a.type.kind != "interval":
                 if used_a <= left_ids and used_b <= right_ids:
                     pair = (a, b)

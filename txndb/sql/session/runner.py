@@ -28,6 +28,7 @@ from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.streaming import StreamingResult
 from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
+from txndb.sql.types.core import TEXT, UNKNOWN, VARCHAR
 
 
 class QueryRunner:
@@ -137,7 +138,11 @@ class QueryRunner:
             value: Any = literal.value
             if literal.kind == "unknown":
                 type_ = found.param_types[first + i]
-                if type_.kind != "str" or type_.typmod >= 0 or type_.oid not in (25, 1043, 705):
+                if (
+                    type_.kind != "str"
+                    or type_.typmod >= 0
+                    or type_.oid not in (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
+                ):
                     try:
                         value = types.parse_text(type_, value, self._context.env)
                     except TxndbError as error:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -29,27 +29,32 @@ from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.functions.definition import Operator
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS
+from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.builtin import type_extension
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
+    BYTEA,
+    CHAR_INTERNAL,
+    CSTRING,
+    DEFINITIONS,
+    INT4,
     MULTIRANGES,
+    NAME,
     RANGE_ELEMENTS,
+    RECORD,
+    REG_OIDS,
     ROW_TYPES,
-    USER_TYPES,
+    SqlType,
     all_types,
     type_by_oid,
+    type_extension,
 )
+from txndb.sql.types.core import INTERNAL as INTERNAL_TYPE
 
-_TYPES: Final = Path(__file__).with_name("types.tables")
 INTERNAL: Final = 12
 _HASHED_OIDS: Final = range(6400, 13500)
-_FIRST_CAST: Final = 14000
-_CSTRING: Final = 2275
-_INTERNAL: Final = 2281
-"""The oid of the pseudo-type `internal`, which pg_type does not list."""
 
 # oid, name, operator family, type, name of the family
 OPERATOR_CLASSES: Final = (
@@ -84,59 +89,87 @@ OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPE
 
 
 class TypeFacts(msgspec.Struct, frozen=True):
-    """The pg_type columns that the type system itself does not need."""
+    """The columns of pg_type that only describe how PostgreSQL stores a type."""
 
-    oid: int
-    name: str
     length: int
     by_value: bool
     kind: str
     category: str
-    preferred: bool
-    delimiter: str
     align: str
     storage: str
     collation: int
     functions: tuple[str, ...]
-    """typinput typoutput typreceive typsend typmodin typmodout typsubscript; "-" for none."""
+    """The input, output, receive, send, typmod input, typmod output and subscript functions; "" for none."""
 
 
-class _Types(dict[int, TypeFacts]):
-    """Type facts by oid. All enum types have the same facts, and so do their arrays."""
+# PostgreSQL's exceptions to the rules in `type_facts`.
+_ALIGNMENTS: Final = {
+    **dict.fromkeys(words("name uuid unknown cstring"), "c"),
+    **dict.fromkeys(
+        words("timetz interval record anyarray anycompatiblearray tsrange tstzrange int8range"), "d"
+    ),
+    **dict.fromkeys(words("tsmultirange tstzmultirange int8multirange"), "d"),
+    "macaddr8": "i",
+}
+_STORAGES: Final = {
+    "numeric": "m",
+    "inet": "m",
+    "cidr": "m",
+    "tsquery": "p",
+    "int2vector": "p",
+    "oidvector": "p",
+}
+_COLLATIONS: Final = {"name": 950, "pg_node_tree": 100}
+_WITHOUT_UNDERSCORE: Final = words(
+    """bool bytea char name int2 int4 int8 int2vector oid oidvector xid text float4 float8 unknown aclitem bpchar
+    varchar tsvector tsquery citext"""
+)
+_PREFIXES: Final = {"money": "cash_", "refcursor": "text"}
+_SUBSCRIPTS: Final = {"name": "raw_array_subscript_handler", "jsonb": "jsonb_subscript_handler"}
 
-    def __missing__(self, oid: int) -> TypeFacts:
-        if oid < USER_TYPES:
-            raise KeyError(oid)
-        if oid % 2:
-            return TypeFacts(oid, "", -1, False, "b", "A", False, ",", "i", "x", 0, ())
-        if oid >= ROW_TYPES:
-            return TypeFacts(oid, "", -1, False, "c", "C", False, ",", "d", "x", 0, ())
-        return TypeFacts(oid, "", 4, True, "e", "E", False, ",", "i", "p", 0, ())
+
+def _io_functions(type_: SqlType) -> tuple[str, ...]:
+    name, definition = type_.name, DEFINITIONS.get(type_.element or type_.oid)
+    prefix = _PREFIXES.get(name, name if name in _WITHOUT_UNDERSCORE or type_.oid in REG_OIDS else f"{name}_")
+    if type_.category in "ACER" and not type_.is_vector:
+        kinds = {
+            "A": "array_",
+            "C": "record_",
+            "E": "enum_",
+            "R": "multirange_" if "multi" in name else "range_",
+        }
+        prefix = kinds[type_.category]
+    has_binary = type_.kind != "any" and name != "aclitem"
+    modified = definition.name if definition and definition.modifier else ""
+    return (
+        *(
+            prefix + word if has_binary or word in ("in", "out") else ""
+            for word in ("in", "out", "recv", "send")
+        ),
+        *(modified and f"{modified}typmod{word}" for word in ("in", "out")),
+        "array_subscript_handler" if type_.element else _SUBSCRIPTS.get(name, ""),
+    )
 
 
-@lru_cache(maxsize=1)
-def read_types() -> dict[int, TypeFacts]:
-    found = _Types()
-    for line in _TYPES.read_text("utf-8").splitlines():
-        if line.startswith("#"):
-            continue
-        w = line.split()
-        facts = TypeFacts(
-            int(w[0]),
-            w[1],
-            int(w[2]),
-            w[3] == "1",
-            w[4],
-            w[5],
-            w[6] == "1",
-            w[7],
-            w[8],
-            w[9],
-            int(w[10]),
-            tuple(w[11:]),
-        )
-        found[facts.oid] = facts
-    return found
+@lru_cache(maxsize=4096)
+def type_facts(oid: int) -> TypeFacts:
+    type_ = type_by_oid(oid)
+    name, length, category = type_.name, type_.length, type_.category
+    align = "d" if category == "C" else _ALIGNMENTS.get(name) or {1: "c", 2: "s", 8: "d"}.get(length, "i")
+    collation = _COLLATIONS.get(name, 100 * (category == "S"))
+    if type_.element:
+        element = type_facts(type_.element)
+        align, collation = "d" if element.align == "d" else "i", element.collation
+    kind = {"P": "p", "X": "p", "C": "c", "E": "e", "R": "m" if oid in MULTIRANGES else "r"}.get(
+        category, "b"
+    )
+    kind = "p" if type_.element == RECORD.oid else kind
+    category = "P" if kind == "p" and type_.element else category
+    by_value, storage = (
+        length in (1, 2, 4, 8) and name != "macaddr8",
+        _STORAGES.get(name, "x" if length == -1 else "p"),
+    )
+    return TypeFacts(length, by_value, kind, category, align, storage, collation, _io_functions(type_))
 
 
 class Function(msgspec.Struct, frozen=True):
@@ -177,14 +210,13 @@ def _registered_functions() -> Iterator[Function]:
 
 def _type_functions() -> Iterator[Function]:
     """Yield the types' input, output, receive and send functions, once per name."""
-    internal = (_INTERNAL,)
-    for facts in read_types().values():
-        own = (facts.oid,)
-        args = ((_CSTRING,), own, internal, own, (1263,), (23,), internal)
-        results = (facts.oid, _CSTRING, facts.oid, 17, 23, _CSTRING, _INTERNAL)
-        for name, given, result in zip(facts.functions, args, results, strict=True):
-            if name != "-":
-                yield Function(0, name, given, result, extension=type_extension(facts.oid))
+    internal, cstring = INTERNAL_TYPE.oid, CSTRING.oid
+    for own in (one.oid for one in all_types()):
+        args = (cstring, own, internal, own, CSTRING.array, INT4.oid, internal)
+        results = (own, cstring, own, BYTEA.oid, INT4.oid, cstring, internal)
+        for name, given, result in zip(type_facts(own).functions, args, results, strict=True):
+            if name:
+                yield Function(0, name, (given,), result, extension=type_extension(own))
 
 
 @lru_cache(maxsize=1)
@@ -258,44 +290,47 @@ class Builtins:
             if f.kind == "a":
                 yield {"aggfnoid": f.oid, "aggkind": "n", "aggfinalmodify": "r", "aggmfinalmodify": "r"}
 
+    def _type_row(
+        self, type_oid: int, name: str, schema_id: int, owner_id: int = ROOT_ROLE_ID
+    ) -> dict[str, Any]:
+        type_, facts = type_by_oid(type_oid), type_facts(type_oid)
+        functions = (
+            "typinput",
+            "typoutput",
+            "typreceive",
+            "typsend",
+            "typmodin",
+            "typmodout",
+            "typsubscript",
+        )
+        return {
+            "oid": type_oid,
+            "typname": name,
+            "typnamespace": schema_id,
+            "typowner": owner_id,
+            "typlen": facts.length,
+            "typbyval": facts.by_value,
+            "typtype": facts.kind,
+            "typcategory": facts.category,
+            "typispreferred": type_.preferred,
+            "typisdefined": True,
+            "typdelim": ",",
+            "typelem": CHAR_INTERNAL.oid if type_ == NAME else type_.element,
+            "typarray": type_.array,
+            **dict(zip(functions, map(self.oid_by_name, facts.functions), strict=True)),
+            "typalign": facts.align,
+            "typstorage": facts.storage,
+            "typtypmod": -1,
+            "typcollation": facts.collation,
+        }
+
     def pg_type(self, view: View) -> Iterator[Row]:
-        facts = read_types()
-        for sql_type in all_types():
-            f = facts[sql_type.oid]
-            oids = [0 if name == "-" else self.oid_by_name(name) for name in f.functions]
-            yield {
-                "oid": f.oid,
-                "typname": f.name,
-                "typnamespace": member_namespace(view, type_extension(f.oid)),
-                "typowner": ROOT_ROLE_ID,
-                "typlen": f.length,
-                "typbyval": f.by_value,
-                "typtype": f.kind,
-                "typcategory": f.category,
-                "typispreferred": f.preferred,
-                "typisdefined": True,
-                "typdelim": f.delimiter,
-                "typsubscript": oids[6],
-                "typelem": 18 if f.oid == 19 else sql_type.element,
-                "typarray": sql_type.array,
-                "typinput": oids[0],
-                "typoutput": oids[1],
-                "typreceive": oids[2],
-                "typsend": oids[3],
-                "typmodin": oids[4],
-                "typmodout": oids[5],
-                "typalign": f.align,
-                "typstorage": f.storage,
-                "typtypmod": -1,
-                "typcollation": f.collation,
-            }
+        for one in all_types():
+            yield self._type_row(one.oid, one.name, member_namespace(view, type_extension(one.oid)))
         for oid, relation in enumerate(view.relations, FIRST_SYSTEM_ROW_TYPE):
             schema_id = PG_CATALOG_OID if relation.schema == "pg_catalog" else INFORMATION_SCHEMA_OID
-            row = self._composite_row(TypeDesc(0, 0, schema_id, relation.name, composite=True))
+            row = self._type_row(ROW_TYPES, relation.name, schema_id)
             yield {**row, "oid": oid, "typrelid": relation.oid, "typarray": 0}
-        yield from self._stored_types(view)
-
-    def _stored_types(self, view: View) -> Iterator[Row]:
         catalog, here = view.catalog, view.info.database_id
         relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
         rows = [
@@ -303,82 +338,29 @@ class Builtins:
             for found in relations
         ]
         for stored in (*catalog.types(here), *rows):
-            if stored.base_oid:
-                row = {
-                    **self._domain_row(view, stored, read_types()[stored.base_oid]),
-                    "typarray": stored.oid + 1,
-                }
-                below = argument_oid(catalog, ArgumentDesc("", stored.base_oid, stored.domain_id))
-                row = {**row, "typbasetype": below, "typtypmod": -1} if stored.domain_id else row
-            else:
-                row = dict(self._composite_row(stored) if stored.composite else self._enum_row(stored))
-            yield {**row, "typacl": acl_texts(view, stored.acl)}
-            yield self._enum_row(stored, array=True)
+            row = self._type_row(
+                stored.base_oid or stored.oid, stored.name, stored.schema_id, stored.owner_id
+            )
+            row |= self._domain_columns(view, stored) if stored.base_oid else {}
+            yield {**row, "typrelid": stored.id * stored.composite, "typacl": acl_texts(view, stored.acl)}
+            yield self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
 
-    def _composite_row(self, stored: TypeDesc) -> Row:
-        functions = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
+    def _domain_columns(self, view: View, stored: TypeDesc) -> Row:
+        """Return the columns in which a domain differs from its base type."""
+        default = stored.default and definition_sql(view.context, stored.default)
         return {
-            **self._enum_row(stored),
-            **{column: self.oid_by_name(f"record_{word}") for column, word in functions.items()},
-            "typlen": -1,
-            "typbyval": False,
-            "typtype": "c",
-            "typcategory": "C",
-            "typrelid": stored.id,
-            "typalign": "d",
-            "typstorage": "x",
-        }
-
-    def _domain_row(self, view: View, stored: TypeDesc, below: TypeFacts) -> Row:
-        return {
+            **dict.fromkeys(("typelem", "typmodin", "typmodout", "typsubscript"), 0),
             "oid": stored.oid,
-            "typname": stored.name,
-            "typnamespace": stored.schema_id,
-            "typowner": stored.owner_id,
-            "typlen": below.length,
-            "typbyval": below.by_value,
             "typtype": "d",
-            "typcategory": below.category,
-            "typisdefined": True,
-            "typdelim": ",",
-            "typinput": self.oid_by_name("domain_in"),
-            "typoutput": self.oid_by_name(below.functions[1]) if below.functions else 0,
-            "typreceive": self.oid_by_name("domain_recv"),
-            "typalign": below.align,
-            "typstorage": below.storage,
-            "typnotnull": stored.not_null,
-            "typbasetype": stored.base_oid,
-            "typtypmod": stored.typmod,
-            "typcollation": below.collation,
-            "typdefault": stored.default and definition_sql(view.context, stored.default),
-            "typdefaultbin": stored.default and definition_sql(view.context, stored.default),
-        }
-
-    def _enum_row(self, stored: TypeDesc, *, array: bool = False) -> Row:
-        """Return the pg_type row of an enum type or of its array type."""
-        word = "array" if array else "enum"
-        return {
-            "oid": stored.oid + array,
-            "typname": "_" * array + stored.name,
-            "typnamespace": stored.schema_id,
-            "typowner": stored.owner_id,
-            "typlen": -1 if array else 4,
-            "typbyval": not array,
-            "typtype": "b" if array else "e",
-            "typcategory": "A" if array else "E",
             "typispreferred": False,
-            "typisdefined": True,
-            "typdelim": ",",
-            "typsubscript": self.oid_by_name("array_subscript_handler") if array else 0,
-            "typelem": stored.oid if array else 0,
-            "typarray": 0 if array else stored.oid + 1,
-            "typinput": self.oid_by_name(f"{word}_in"),
-            "typoutput": self.oid_by_name(f"{word}_out"),
-            "typreceive": self.oid_by_name(f"{word}_recv"),
-            "typsend": self.oid_by_name(f"{word}_send"),
-            "typalign": "i",
-            "typstorage": "x" if array else "p",
-            "typtypmod": -1,
+            "typarray": stored.oid + 1,
+            "typinput": self.oid_by_name("domain_in"),
+            "typreceive": self.oid_by_name("domain_recv"),
+            "typnotnull": stored.not_null,
+            "typbasetype": argument_oid(view.catalog, ArgumentDesc("", stored.base_oid, stored.domain_id)),
+            "typtypmod": -1 if stored.domain_id else stored.typmod,
+            "typdefault": default,
+            "typdefaultbin": default,
         }
 
 
@@ -431,9 +413,9 @@ def pg_operator(view: View) -> Iterator[Row]:
 
 
 def pg_cast(view: View) -> Iterator[Row]:
-    for at, (source, target, context, changes) in enumerate(sorted(all_casts())):
+    for source, target, context, changes in sorted(all_casts()):
         yield {
-            "oid": _FIRST_CAST + at,
+            "oid": _hashed_oid(f"{source}::{target}"),
             "castsource": source,
             "casttarget": target,
             "castcontext": context[0],
@@ -531,4 +513,4 @@ def pg_collation(view: View) -> Iterator[Row]:
 
 def type_names(args: Iterable[int]) -> str:
     """Type names as a function's argument list."""
-    return ", ".join("internal" if oid == _INTERNAL else str(type_by_oid(oid)) for oid in args)
+    return ", ".join(str(type_by_oid(oid)) for oid in args)

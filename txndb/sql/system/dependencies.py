@@ -31,7 +31,7 @@ from txndb.sql.system.objects import (
 from txndb.sql.system.relations import Row, View, handle
 from txndb.sql.system.roles import PG_POLICY
 from txndb.sql.system.statistics import PG_STATISTIC_EXT
-from txndb.sql.types.builtin import DEFINITIONS
+from txndb.sql.types.core import DEFINITIONS
 
 PG_TYPE, PG_PROC, PG_NAMESPACE, PG_REWRITE = 1247, 1255, 2615, 2618
 PG_TRIGGER, PG_OPERATOR, PG_OPCLASS, PG_LANGUAGE = 2620, 2617, 2616, 2612

@@ -23,10 +23,24 @@ from txndb.sql.system.objects import (
     sequence_type,
 )
 from txndb.sql.system.relations import Relation, Row, View
-from txndb.sql.types.builtin import type_extension
-from txndb.sql.types.core import USER_TYPES, character_length, find_type, format_type, type_owner
+from txndb.sql.types.core import (
+    BPCHAR,
+    DATE,
+    FLOAT4,
+    FLOAT8,
+    INTERVAL,
+    NUMERIC,
+    TEXT,
+    USER_TYPES,
+    VARCHAR,
+    find_type,
+    format_type,
+    type_extension,
+    type_owner,
+)
 from txndb.sql.types.datetime.interval import fields_of
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
+from txndb.sql.types.typmods import character_length
 
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
 _CHARACTER_OCTETS_MAX: Final = 1 << 30
@@ -110,27 +124,27 @@ def _view_row(view: View, schema: str, name: str, text: str | None) -> Row:
 
 def _sizes(type_oid: int, typmod: int) -> dict[str, Any]:
     """The columns that say how large values are."""
-    if type_oid in (1042, 1043):
+    if type_oid in (BPCHAR.oid, VARCHAR.oid):
         length = character_length(typmod)
         if length < 0:
             return {"character_octet_length": _CHARACTER_OCTETS_MAX}
         return {"character_maximum_length": length, "character_octet_length": 4 * length}
-    if type_oid == 25:
+    if type_oid == TEXT.oid:
         return {"character_octet_length": _CHARACTER_OCTETS_MAX}
     if type_oid in _BITS:
-        scale = None if type_oid in (700, 701) else 0
+        scale = None if type_oid in (FLOAT4.oid, FLOAT8.oid) else 0
         return {"numeric_precision": _BITS[type_oid], "numeric_precision_radix": 2, "numeric_scale": scale}
-    if type_oid == 1700:
+    if type_oid == NUMERIC.oid:
         precision, scale = numeric_precision_scale(typmod) if typmod >= 0 else (None, None)
         return {"numeric_precision": precision, "numeric_precision_radix": 10, "numeric_scale": scale}
-    if type_oid == 1186 and typmod >= 0:
+    if type_oid == INTERVAL.oid and typmod >= 0:
         fields, precision = fields_of(typmod).upper(), typmod & 0xFFFF
         known = precision <= 6
         if fields and known:
             fields += f"({precision})"
         return {"datetime_precision": precision if known else 6, "interval_type": fields or None}
     if type_oid in _TEMPORAL:
-        return {"datetime_precision": 0 if type_oid == 1082 else typmod if typmod >= 0 else 6}
+        return {"datetime_precision": 0 if type_oid == DATE.oid else typmod if typmod >= 0 else 6}
     return {}
 
 
@@ -138,14 +152,14 @@ def _column_row(
     database: str, schema: str, table: str, name: str, number: int, type_oid: int, typmod: int
 ) -> dict[str, Any]:
     found = find_type(type_oid)
-    array = found is not None and found.category == "A" and bool(found.element) and type_oid not in (22, 30)
+    array = found is not None and bool(found.element) and not found.is_vector
     return {
         "table_catalog": database,
         "table_schema": schema,
         "table_name": table,
         "column_name": name,
         "ordinal_position": number,
-        "data_type": "ARRAY" if array else "character" if type_oid == 1042 else format_type(type_oid),
+        "data_type": "ARRAY" if array else "character" if type_oid == BPCHAR.oid else format_type(type_oid),
         **_sizes(type_oid, typmod),
         "udt_catalog": database,
         "udt_schema": "pg_catalog",

@@ -42,12 +42,11 @@ from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.builtin import (
     INVERTED_CLASSES,
     OPERATOR_CLASS_BY_TYPE,
-    TypeFacts,
-    read_types,
+    type_facts,
 )
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import ROW_TYPES, format_type, type_by_oid
+from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
 
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
@@ -223,12 +222,13 @@ def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) 
     for number in range(1, count + 1):
         if number not in shown:
             name = f"........pg.dropped.{number}........"
-            yield {**_attribute(read_types()[23], relid, name, number, 0, -1), "attisdropped": True}
+            yield {**_attribute(INT4.oid, relid, name, number, 0, -1), "attisdropped": True}
 
 
 def _attribute(
-    facts: TypeFacts, relid: int, name: str, number: int, type_oid: int, typmod: int
+    value_oid: int, relid: int, name: str, number: int, type_oid: int, typmod: int
 ) -> dict[str, Any]:
+    facts = type_facts(value_oid)
     return {
         "attrelid": relid,
         "attname": name,
@@ -254,16 +254,15 @@ def _declared(view: View, column: ColumnDesc) -> tuple[int, int]:
 
 def pg_attribute(view: View) -> Iterator[Row]:
     """List the columns, including those of system relations and excluding hidden row ids."""
-    facts = read_types()
     for relation in view.relations:
         for number, found in enumerate(relation.columns, 1):
-            row = _attribute(facts[found.type_oid], relation.oid, found.name, number, found.type_oid, -1)
+            row = _attribute(found.type_oid, relation.oid, found.name, number, found.type_oid, -1)
             yield {**row, "attnotnull": found.not_null}
     for table in view.catalog.tables(view.info.database_id):
         for column in table.columns:
             if not column.hidden:
                 row = _attribute(
-                    facts[column.type_oid],
+                    column.type_oid,
                     table.id,
                     column.name,
                     column.position + 1,
@@ -284,7 +283,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
         for index, _ in indexes_of(table):
             for number, position in enumerate((*index.columns, *index.include), 1):
                 key = table.column_at(position)
-                yield _attribute(facts[key.type_oid], index.id, key.name, number, key.type_oid, key.typmod)
+                yield _attribute(key.type_oid, index.id, key.name, number, key.type_oid, key.typmod)
     others: list[ViewDesc | TypeDesc] = [
         *view.catalog.views(view.info.database_id),
         *view.catalog.types(view.info.database_id),
@@ -292,7 +291,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
     for shown in others:
         for column in shown.columns:
             row = _attribute(
-                facts[column.type_oid], shown.id, column.name, column.position + 1, *_declared(view, column)
+                column.type_oid, shown.id, column.name, column.position + 1, *_declared(view, column)
             )
             yield {
                 **row,
@@ -303,7 +302,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
         for number, (name, type_oid) in enumerate(
             (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1
         ):
-            row = _attribute(facts[type_oid], sequence.id, name, number, type_oid, -1)
+            row = _attribute(type_oid, sequence.id, name, number, type_oid, -1)
             yield {**row, "attnotnull": True}
 
 
@@ -341,7 +340,6 @@ def pg_attrdef(view: View) -> Iterator[Row]:
 
 
 def pg_index(view: View) -> Iterator[Row]:
-    facts = read_types()
     for table in view.catalog.tables(view.info.database_id):
         for index, primary in indexes_of(table):
             types = [table.column_at(p).type_oid for p in index.columns]
@@ -365,7 +363,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 if any(table.column_at(p).hidden for p in index.columns)
                 else None,
                 "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
-                "indcollation": [facts[t].collation for t in types],
+                "indcollation": [type_facts(t).collation for t in types],
                 "indclass": [INVERTED_CLASSES[name][0] for name in index.opclasses]
                 or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
                 "indoption": [

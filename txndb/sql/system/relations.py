@@ -21,12 +21,12 @@ from txndb.errors import InternalError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
-from txndb.sql.types.core import SqlType, all_types, type_by_oid
+from txndb.sql.types.core import OID, SqlType, all_types, type_by_oid
 
 _DATA: Final = Path(__file__).with_name("relations.tables")
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""
-_TABLEOID: Final = VirtualColumn("tableoid", 26, True, True)
+_TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
 _NOTHING: Final[dict[str, Any]] = {"int": 0, "bool": False, "str": "", "float": 0.0, "array": []}
 
 

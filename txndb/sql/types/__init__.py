@@ -19,6 +19,7 @@ from txndb.sql.types.core import (
     format_type,
     lookup_type,
     type_by_oid,
+    typmod_applier,
 )
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.ordering import group_key, sort_key
@@ -31,7 +32,6 @@ from txndb.sql.types.textio import (
     text_formatter,
     text_parser,
 )
-from txndb.sql.types.typmods import typmod_applier
 
 __all__ = [
     "DEFAULT_CONTEXT",

@@ -7,14 +7,11 @@ client's bytes give 22P03 or 08P01, never a crash. Not for NULL, which is a leng
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
-from decimal import Decimal
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
-from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
@@ -25,224 +22,30 @@ from txndb.sql.types.core import (
     find_type,
     format_type,
     type_by_oid,
+    typmod_applier,
+    values_of,
 )
-from txndb.sql.types.datetime import calendar
-from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import Record, class_of, field_types
-from txndb.sql.types.numeric.decimals import (
-    DIGITS_BEFORE_POINT_MAX,
-    INFINITY,
-    NAN,
-    SCALE_MAX,
-    format_numeric,
-    from_digits,
-)
 from txndb.sql.types.ordering import lower_bounds
-from txndb.sql.types.textio import decode_text, text_decoder, text_encoder
-from txndb.sql.types.typmods import typmod_applier
+from txndb.sql.types.representations import Decoder, Encoder, bad_binary, decode_text, struct_decoder
+from txndb.sql.types.textio import text_decoder, text_encoder
 
-Encoder = Callable[[Any], bytes]
-Decoder = Callable[[bytes], Any]
-
-_INT2: Final = struct.Struct("!h")
 _INT4: Final = struct.Struct("!i")
 _UINT4: Final = struct.Struct("!I")
-_INT8: Final = struct.Struct("!q")
-_FLOAT4: Final = struct.Struct("!f")
-_FLOAT8: Final = struct.Struct("!d")
-_INTERVAL: Final = struct.Struct("!qii")
-_NUMERIC_HEADER: Final = struct.Struct("!HhHH")
 _ARRAY_HEADER: Final = struct.Struct("!iiI")
 _ARRAY_DIMENSION: Final = struct.Struct("!ii")
-_NUMERIC_POSITIVE: Final = 0x0000
-_NUMERIC_NEGATIVE: Final = 0x4000
-_NUMERIC_NAN: Final = 0xC000
-_NUMERIC_INFINITY: Final = 0xD000
-_NUMERIC_MINUS_INFINITY: Final = 0xF000
-_NUMERIC_SPECIAL: Final = {
-    _NUMERIC_NAN: NAN,
-    _NUMERIC_INFINITY: INFINITY,
-    _NUMERIC_MINUS_INFINITY: -INFINITY,
-}
-_WEIGHT_MAX: Final = DIGITS_BEFORE_POINT_MAX // 4 - 1
 _DIMENSIONS_MAX: Final = 6
 _ARRAY_ELEMENTS_MAX: Final = 0x07FFFFFF
-
-
-def _bad(type_name: str) -> NoReturn:
-    raise sql_error("22P03", f"incorrect binary data format for type {type_name}")
-
-
-def encode_numeric(value: Decimal) -> bytes:
-    """Base-10000 digits with a weight, a sign and the display scale."""
-    if not value.is_finite():
-        if value.is_nan():
-            return _NUMERIC_HEADER.pack(0, 0, _NUMERIC_NAN, 0)
-        sign_word = _NUMERIC_INFINITY if value > 0 else _NUMERIC_MINUS_INFINITY
-        return _NUMERIC_HEADER.pack(0, 0, sign_word, 0x20)  # as PostgreSQL sends it
-    text = format_numeric(value)
-    sign = text[0] == "-"
-    whole, _, fraction = text[sign:].partition(".")
-    scale = len(fraction)
-    if not value:
-        return _NUMERIC_HEADER.pack(0, 0, _NUMERIC_POSITIVE, scale)
-    weight = (len(whole) + 3) // 4 - 1
-    digits = whole.rjust(4 * (weight + 1), "0") + fraction
-    digits += "0" * (-len(digits) % 4)
-    groups = [int(digits[at : at + 4]) for at in range(0, len(digits), 4)]
-    while not groups[-1]:
-        groups.pop()
-    first = 0
-    while not groups[first]:
-        first += 1
-    if first:
-        groups, weight = groups[first:], weight - first
-    flag = _NUMERIC_NEGATIVE if sign else _NUMERIC_POSITIVE
-    return struct.pack(f"!HhHH{len(groups)}H", len(groups), weight, flag, scale, *groups)
-
-
-def _joined(groups: tuple[int, ...]) -> int:
-    """Combine base-10000 digits into one number by halves, because adding them one by one is quadratic."""
-    if len(groups) > 64:
-        middle = len(groups) // 2
-        factor: int = 10_000 ** (len(groups) - middle)
-        return _joined(groups[:middle]) * factor + _joined(groups[middle:])
-    digits = 0
-    for group in groups:
-        digits = digits * 10_000 + group
-    return digits
-
-
-def decode_numeric(data: bytes) -> Decimal:
-    """The inverse of `encode_numeric`; digits beyond the display scale are cut, as PostgreSQL does."""
-    if len(data) < 8:
-        _bad("numeric")
-    count, weight, sign, scale = _NUMERIC_HEADER.unpack_from(data)
-    if sign in _NUMERIC_SPECIAL:
-        return _NUMERIC_SPECIAL[sign]
-    if sign not in (_NUMERIC_POSITIVE, _NUMERIC_NEGATIVE):
-        raise sql_error("22P03", 'invalid sign in external "numeric" value')
-    if scale > SCALE_MAX:
-        raise sql_error("22P03", 'invalid scale in external "numeric" value')
-    if len(data) != 8 + 2 * count:
-        _bad("numeric")
-    groups = struct.unpack_from(f"!{count}H", data, 8)
-    if groups and max(groups) > 9999:
-        raise sql_error("22P03", 'invalid digit in external "numeric" value')
-    digits = _joined(groups)
-    if weight > _WEIGHT_MAX:
-        raise sql_error("22003", "value overflows numeric format")
-    missing = scale + 4 * (weight - count + 1)
-    digits = digits * 10**missing if missing >= 0 else digits // 10**-missing
-    return from_digits(-digits if sign == _NUMERIC_NEGATIVE else digits, scale)
-
-
-def _struct_decoder(packer: struct.Struct, name: str) -> Decoder:
-    unpack, size = packer.unpack, packer.size
-
-    def decode(data: bytes) -> Any:
-        if len(data) != size:
-            _bad(name)
-        return unpack(data)[0]
-
-    return decode
-
-
-def _decode_date(data: bytes) -> int:
-    if len(data) != 4:
-        _bad("date")
-    days: int = _INT4.unpack(data)[0]
-    if calendar.DATE_MIN <= days < calendar.DATE_END or calendar.is_infinite_date(days):
-        return days
-    calendar.out_of_range("date")
-
-
-def _timestamp_decoder(name: str) -> Decoder:
-    low, end = calendar.TIMESTAMP_MIN, calendar.TIMESTAMP_END
-
-    def decode(data: bytes) -> int:
-        if len(data) != 8:
-            _bad(name)
-        stamp_us: int = _INT8.unpack(data)[0]
-        if low <= stamp_us < end or calendar.is_infinite(stamp_us):
-            return stamp_us
-        calendar.out_of_range()
-
-    return decode
-
-
-def _encode_interval(value: Interval) -> bytes:
-    return _INTERVAL.pack(value.microseconds, value.days, value.months)
-
-
-def _decode_interval(data: bytes) -> Interval:
-    if len(data) != _INTERVAL.size:
-        _bad("interval")
-    micros, days, months = _INTERVAL.unpack(data)
-    return Interval(months, days, micros)
-
-
-def _decode_bool(data: bytes) -> bool:
-    if len(data) != 1:
-        _bad("boolean")
-    return data != b"\0"
-
-
-def _decode_uuid(data: bytes) -> bytes:
-    if len(data) != 16:
-        _bad("uuid")
-    return bytes(data)
-
-
-def _identity(value: bytes) -> bytes:
-    return value
-
-
-_ENCODERS: Final[dict[int, Encoder]] = {
-    16: {True: b"\1", False: b"\0"}.__getitem__,
-    17: _identity,
-    20: _INT8.pack,
-    21: _INT2.pack,
-    23: _INT4.pack,
-    700: _FLOAT4.pack,
-    701: _FLOAT8.pack,
-    1082: _INT4.pack,
-    1114: _INT8.pack,
-    1184: _INT8.pack,
-    1186: _encode_interval,
-    1700: encode_numeric,
-    2278: lambda value: b"",
-    2950: _identity,
-    **{oid: definition.encode for oid, definition in DEFINITIONS.items()},
-}
-_DECODERS: Final[dict[int, Decoder]] = {
-    16: _decode_bool,
-    17: bytes,
-    20: _struct_decoder(_INT8, "bigint"),
-    21: _struct_decoder(_INT2, "smallint"),
-    23: _struct_decoder(_INT4, "integer"),
-    700: _struct_decoder(_FLOAT4, "real"),
-    701: _struct_decoder(_FLOAT8, "double precision"),
-    1082: _decode_date,
-    1114: _timestamp_decoder("timestamp without time zone"),
-    1184: _timestamp_decoder("timestamp with time zone"),
-    1186: _decode_interval,
-    1700: decode_numeric,
-    2950: _decode_uuid,
-    **{oid: definition.decode for oid, definition in DEFINITIONS.items()},
-}
 
 
 def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Encoder:
     """Value to the bytes of the binary format; `ctx` knows the labels of enumerated types."""
     if sql_type.category == "E":
         return text_encoder(sql_type, ctx)
-    found = _ENCODERS.get(sql_type.oid)
+    found = values_of(sql_type).encode
     if found is not None:
         return found
-    if sql_type.oid == 18:  # "char": one byte, also where there is no character
-        return lambda value: value.encode() or b"\0"
     if sql_type.oid in MULTIRANGES:
         return partial(_encode_multirange, binary_encoder(type_by_oid(MULTIRANGES[sql_type.oid])))
     if sql_type.oid in RANGE_ELEMENTS:
@@ -275,10 +78,7 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
         return partial(_decode_record, sql_type.oid, ctx)
     if sql_type.category == "E":
         return text_decoder(sql_type, ctx)
-    if sql_type.oid == 18:
-        as_text = text_decoder(sql_type, ctx)
-        return lambda data: "" if data == b"\0" else as_text(data)
-    found = _DECODERS.get(sql_type.oid)
+    found = values_of(sql_type).decode
     if found is not None:
         return found
     if sql_type.oid in MULTIRANGES:
@@ -289,7 +89,7 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     if sql_type.kind == "str":
         return decode_text
     if sql_type.kind == "int":
-        return _struct_decoder(_UINT4, sql_type.name)
+        return struct_decoder(_UINT4, sql_type.name)
     element = element_of(sql_type)
     if element is not None:
         return lambda data: _decode_array(data, element, ctx)
@@ -322,13 +122,13 @@ def _decode_multirange(decode: Decoder, data: bytes) -> str:
         start, at = at + 4, at + 4 + int.from_bytes(data[at : at + 4], "big")
         found.append(decode(data[start:at]))
     if at != len(data) or data[:4] != _INT4.pack(len(found)):
-        _bad("multirange")
+        bad_binary("multirange")
     return multiranges.make(found)
 
 
 def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
     if not data:
-        _bad("range")
+        bad_binary("range")
     flags, at = data[0], 1
     if flags & _EMPTY:
         return ranges.EMPTY

@@ -10,8 +10,6 @@ from txndb.errors import sql_error
 
 BITS_MAX: Final = 83_886_080
 _LENGTH: Final = struct.Struct("!i")
-BIT: Final = 1560
-VARBIT: Final = 1562
 
 
 def parse(text: str) -> str:

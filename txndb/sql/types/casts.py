@@ -10,36 +10,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
-from functools import lru_cache
-from typing import Any, Final, Literal
+from functools import lru_cache, partial
+from itertools import product
+from typing import Any, Final, Literal, get_args
 
 import msgspec
 
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
-from txndb.sql.types.builtin import DEFINITIONS
+from txndb.sql.types import bits, macaddr, network
+from txndb.sql.types import core as t
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
-from txndb.sql.types.core import (
-    MULTIRANGES,
-    RANGE_ELEMENTS,
-    RECORD,
-    REG_OIDS,
-    ROW_TYPES,
-    UNKNOWN,
-    USER_TYPES,
-    SqlType,
-    element_of,
-    find_type,
-    format_type,
-    reads_names,
-)
-from txndb.sql.types.datetime import calendar
+from txndb.sql.types.core import MULTIRANGES, REG_OIDS, SqlType, element_of, find_type, format_type
+from txndb.sql.types.datetime import calendar, clock
+from txndb.sql.types.json import scalars as jsonscalars
+from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.nested import multiranges
-from txndb.sql.types.numeric import decimals
-from txndb.sql.types.textio import text_formatter, text_parser, to_single
-from txndb.sql.types.typedef import Context as Context
-from txndb.sql.types.typmods import typmod_applier
+from txndb.sql.types.numeric import decimals, money
+from txndb.sql.types.representations import parse_name, strip_blanks, to_single
+from txndb.sql.types.textio import text_formatter, text_parser
 
+Context = Literal["implicit", "assignment", "explicit"]
 Convert = Callable[..., Any]
 _RANK: Final = {"implicit": 0, "assignment": 1, "explicit": 2}
 
@@ -109,11 +100,6 @@ def bool_text(value: bool) -> str:
     return "true" if value else "false"
 
 
-def strip_blanks(value: str) -> str:
-    """CHAR(n) to text drops the padding."""
-    return value.rstrip(" ")
-
-
 def numeric_to_float4(value: Decimal) -> float:
     return to_single(decimals.to_float(value))
 
@@ -157,110 +143,139 @@ def int4_to_char(value: int) -> str:
     return chr(value) if value > 0 else ""
 
 
-_I2, _I4, _I8 = (-(2**15), 2**15 - 1), (-(2**31), 2**31 - 1), (-(2**63), 2**63 - 1)
-_SESSION: Final = "session"
-_VECTORS: Final = frozenset((22, 30))
+def _name_of(value: str) -> str:
+    return parse_name(value, DEFAULT_CONTEXT)
 
-# (source, target) -> (context, function, source template, needs)
-_TABLE: Final[dict[tuple[int, int], tuple[Context, Convert | None, str | None, str | None]]] = {
-    (21, 23): ("implicit", None, None, None),
-    (21, 20): ("implicit", None, None, None),
-    (23, 20): ("implicit", None, None, None),
-    (23, 21): ("assignment", int2_of, "int2_of({0})", None),
-    (20, 21): ("assignment", int2_of, "int2_of({0})", None),
-    (20, 23): ("assignment", int4_of, "int4_of({0})", None),
-    **{(i, 701): ("implicit", float, "float({0})", None) for i in (20, 21, 23)},
-    **{(i, 700): ("implicit", lambda v: to_single(float(v)), None, None) for i in (20, 21, 23)},
-    **{(i, 1700): ("implicit", Decimal, "Decimal({0})", None) for i in (20, 21, 23)},
-    (700, 701): ("implicit", None, None, None),
-    (701, 700): ("assignment", to_single, None, None),
-    **{
-        (f, t): ("assignment", _float_to_int(check, name), None, None)
-        for f in (700, 701)
-        for t, check, name in ((21, int2_of, "smallint"), (23, int4_of, "integer"), (20, int8_of, "bigint"))
-    },
-    (701, 1700): ("assignment", decimals.from_float, None, None),
-    (700, 1700): ("assignment", decimals.from_float4, None, None),
-    (1700, 701): ("implicit", decimals.to_float, "numeric_to_float({0})", None),
-    (1700, 700): ("implicit", numeric_to_float4, None, None),
-    (1700, 21): ("assignment", _numeric_to_int(*_I2, "smallint"), None, None),
-    (1700, 23): ("assignment", _numeric_to_int(*_I4, "integer"), None, None),
-    (1700, 20): ("assignment", _numeric_to_int(*_I8, "bigint"), None, None),
-    (16, 23): ("explicit", int, "int({0})", None),
-    (23, 16): ("explicit", bool, "({0} != 0)", None),
-    (16, 25): ("assignment", bool_text, None, None),
-    (16, 1042): ("assignment", bool_text, None, None),
-    (16, 1043): ("assignment", bool_text, None, None),
-    (18, 23): ("explicit", char_to_int4, None, None),
-    (23, 18): ("explicit", int4_to_char, None, None),
-    (25, 1042): ("implicit", None, None, None),
-    (25, 1043): ("implicit", None, None, None),
-    (1043, 25): ("implicit", None, None, None),
-    (1043, 1042): ("implicit", None, None, None),
-    (1042, 25): ("implicit", strip_blanks, "{0}.rstrip(' ')", None),
-    (1042, 1043): ("implicit", strip_blanks, "{0}.rstrip(' ')", None),
-    (1042, 19): ("implicit", lambda v: v.rstrip(" ").encode()[:63].decode(errors="ignore"), None, None),
-    **{
-        (s, 19): ("implicit", lambda v: v.encode()[:63].decode(errors="ignore"), None, None)
-        for s in (25, 1043)
-    },
-    (19, 25): ("implicit", None, None, None),
-    (19, 1042): ("assignment", None, None, None),
-    (19, 1043): ("assignment", None, None, None),
-    **{(s, 18): ("assignment", lambda v: v[:1], "{0}[:1]", None) for s in (25, 1042, 1043)},
-    (18, 25): ("implicit", None, None, None),
-    (18, 1042): ("assignment", None, None, None),
-    (18, 1043): ("assignment", None, None, None),
-    (194, 25): ("implicit", None, None, None),
-    (1082, 1114): ("implicit", calendar.date_to_timestamp, "date_to_timestamp({0})", None),
-    (1082, 1184): ("implicit", date_to_timestamptz, None, _SESSION),
-    (1114, 1082): ("assignment", calendar.timestamp_to_date, "timestamp_to_date({0})", None),
-    (1114, 1184): ("implicit", timestamp_to_timestamptz, None, _SESSION),
-    (1184, 1114): ("assignment", timestamptz_to_timestamp, None, _SESSION),
-    (1184, 1082): ("assignment", timestamptz_to_date, None, _SESSION),
-    (21, 26): ("implicit", oid_of_int4, None, None),
-    (23, 26): ("implicit", oid_of_int4, None, None),
-    (20, 26): ("implicit", oid_of_int8, None, None),
-    (26, 23): ("assignment", int4_of_oid, None, None),
-    (26, 20): ("assignment", None, None, None),
-    **{(r, 26): ("implicit", None, None, None) for r in sorted(REG_OIDS)},
-    **{(26, r): ("implicit", None, None, None) for r in sorted(REG_OIDS)},
-    **{(i, r): ("implicit", oid_of_int4, None, None) for r in sorted(REG_OIDS) for i in (21, 23)},
-    **{(20, r): ("implicit", oid_of_int8, None, None) for r in sorted(REG_OIDS)},
-    **{(r, 23): ("assignment", int4_of_oid, None, None) for r in sorted(REG_OIDS)},
-    **{(r, 20): ("assignment", None, None, None) for r in sorted(REG_OIDS)},
-    **{(one, oid): ("explicit", multiranges.of, None, None) for oid, one in MULTIRANGES.items()},
-    (24, 2202): ("implicit", None, None, None),
-    (2202, 24): ("implicit", None, None, None),
-    (22, 1005): ("implicit", vector_to_array, None, None),
-    (30, 1028): ("implicit", vector_to_array, None, None),
-    **{
-        (row.source, row.target): (row.context, row.fn, None, row.needs)
-        for definition in DEFINITIONS.values()
-        for row in definition.casts
-    },
+
+_SESSION: Final = "session"
+_VECTORS: Final = frozenset((t.INT2VECTOR.oid, t.OIDVECTOR.oid))
+_TABLE: Final[dict[tuple[int, int], tuple[Context, Cast]]] = {}
+Types = SqlType | tuple[SqlType, ...]
+
+
+def _declare(
+    context: Context,
+    sources: Types,
+    targets: Types,
+    fn: Convert | None = None,
+    source: str = "",
+    needs: str = "",
+) -> None:
+    """Declare a cast from each of `sources` to each of `targets`."""
+    cast = Cast(fn, source or None, needs or None, "s" if needs else "i")
+    for one, other in product(
+        *(given if isinstance(given, tuple) else (given,) for given in (sources, targets))
+    ):
+        _TABLE[one.oid, other.oid] = context, cast
+
+
+_implicit, _assignment, _explicit = (partial(_declare, context) for context in get_args(Context))
+_INTEGERS: Final = (t.INT2, t.INT4, t.INT8)
+_STRINGS: Final = (t.TEXT, t.BPCHAR, t.VARCHAR)
+_OIDS: Final = tuple(map(t.type_by_oid, sorted(REG_OIDS)))
+
+_implicit(t.INT2, t.INT4)
+_implicit((t.INT2, t.INT4), t.INT8)
+_assignment((t.INT4, t.INT8), t.INT2, int2_of, "int2_of({0})")
+_assignment(t.INT8, t.INT4, int4_of, "int4_of({0})")
+_implicit(_INTEGERS, t.FLOAT8, float, "float({0})")
+_implicit(_INTEGERS, t.FLOAT4, lambda value: to_single(float(value)))
+_implicit(_INTEGERS, t.NUMERIC, Decimal, "Decimal({0})")
+for _type, _check in zip(_INTEGERS, (int2_of, int4_of, int8_of), strict=True):
+    _bits = 8 * _type.length - 1
+    _assignment((t.FLOAT4, t.FLOAT8), _type, _float_to_int(_check, str(_type)))
+    _assignment(t.NUMERIC, _type, _numeric_to_int(-(2**_bits), 2**_bits - 1, str(_type)))
+    _explicit(t.JSONB, _type, jsonscalars.integer(str(_type), _bits))
+_implicit(t.FLOAT4, t.FLOAT8)
+_assignment(t.FLOAT8, t.FLOAT4, to_single)
+_assignment(t.FLOAT8, t.NUMERIC, decimals.from_float)
+_assignment(t.FLOAT4, t.NUMERIC, decimals.from_float4)
+_implicit(t.NUMERIC, t.FLOAT8, decimals.to_float, "numeric_to_float({0})")
+_implicit(t.NUMERIC, t.FLOAT4, numeric_to_float4)
+_assignment((t.INT4, t.INT8, t.NUMERIC), t.MONEY, money.of_number)
+_assignment(t.MONEY, t.NUMERIC, lambda cents: Decimal(f"{cents}e-2"))
+_explicit(t.BOOL, t.INT4, int, "int({0})")
+_explicit(t.INT4, t.BOOL, bool, "({0} != 0)")
+
+_assignment(t.BOOL, (*_STRINGS, t.CITEXT), bool_text)
+_explicit(t.CHAR_INTERNAL, t.INT4, char_to_int4)
+_explicit(t.INT4, t.CHAR_INTERNAL, int4_to_char)
+_implicit((t.VARCHAR, t.NAME, t.CHAR_INTERNAL, t.PG_NODE_TREE, t.CITEXT), t.TEXT)
+_implicit((t.TEXT, t.CITEXT), t.VARCHAR)
+_implicit((t.TEXT, t.VARCHAR), t.BPCHAR)
+_implicit(t.BPCHAR, (t.TEXT, t.VARCHAR), strip_blanks, "{0}.rstrip(' ')")
+_implicit(t.BPCHAR, t.NAME, lambda value: _name_of(strip_blanks(value)))
+_implicit((t.TEXT, t.VARCHAR), t.NAME, _name_of)
+_assignment((t.NAME, t.CHAR_INTERNAL), (t.BPCHAR, t.VARCHAR))
+_assignment(_STRINGS, t.CHAR_INTERNAL, lambda value: value[:1], "{0}[:1]")
+_assignment((t.NAME, t.TEXT, t.VARCHAR), t.CITEXT)
+_assignment(t.BPCHAR, t.CITEXT, strip_blanks)
+_assignment(t.CITEXT, t.BPCHAR)
+_assignment(t.CITEXT, t.NAME, _name_of)
+
+_implicit(t.DATE, t.TIMESTAMP, calendar.date_to_timestamp, "date_to_timestamp({0})")
+_implicit(t.DATE, t.TIMESTAMPTZ, date_to_timestamptz, needs=_SESSION)
+_assignment(t.TIMESTAMP, t.DATE, calendar.timestamp_to_date, "timestamp_to_date({0})")
+_implicit(t.TIMESTAMP, t.TIMESTAMPTZ, timestamp_to_timestamptz, needs=_SESSION)
+_assignment(t.TIMESTAMPTZ, t.TIMESTAMP, timestamptz_to_timestamp, needs=_SESSION)
+_assignment(t.TIMESTAMPTZ, t.DATE, timestamptz_to_date, needs=_SESSION)
+_implicit(t.TIME, t.INTERVAL, clock.to_interval)
+_assignment(t.INTERVAL, t.TIME, clock.of_interval)
+_implicit(t.TIME, t.TIMETZ, clock.tz_of_time, needs=_SESSION)
+_assignment(t.TIMESTAMP, t.TIME, clock.of_timestamp)
+_assignment(t.TIMESTAMPTZ, t.TIME, clock.of_timestamptz, needs=_SESSION)
+_assignment(t.TIMETZ, t.TIME, clock.of_timetz)
+_assignment(t.TIMESTAMPTZ, t.TIMETZ, clock.tz_of_timestamptz, needs=_SESSION)
+
+_implicit((t.INT2, t.INT4), (t.OID, *_OIDS), oid_of_int4)
+_implicit(t.INT8, (t.OID, *_OIDS), oid_of_int8)
+_assignment((t.OID, *_OIDS), t.INT4, int4_of_oid)
+_assignment((t.OID, *_OIDS), t.INT8)
+_implicit(t.INT2VECTOR, t.array_of(t.INT2), vector_to_array)
+_implicit(t.OIDVECTOR, t.array_of(t.OID), vector_to_array)
+for _one, _other in ((t.OID, _OIDS), (t.REGPROC, t.REGPROCEDURE), (t.BIT, t.VARBIT)):
+    _implicit(_one, _other)
+    _implicit(_other, _one)
+for _several, _single in MULTIRANGES.items():
+    _explicit(t.type_by_oid(_single), t.type_by_oid(_several), multiranges.of)
+
+_assignment(t.JSON, t.JSONB, jsontext.canonical)
+_assignment(t.JSONB, t.JSON)
+_explicit(t.JSONB, t.BOOL, jsonscalars.boolean)
+_explicit(t.JSONB, t.FLOAT4, jsonscalars.real)
+_explicit(t.JSONB, t.FLOAT8, jsonscalars.double)
+_explicit(t.JSONB, t.NUMERIC, jsonscalars.number("numeric"))
+_assignment(t.INET, t.CIDR, network.network)
+_assignment(t.INET, _STRINGS, network.show)
+_implicit(t.CIDR, t.INET, network.abbreviate)
+_implicit(t.MACADDR, t.MACADDR8, macaddr.widened)
+_implicit(t.MACADDR8, t.MACADDR, macaddr.narrowed)
+for _type in (t.INT4, t.INT8):
+    _explicit(_type, t.BIT, bits.of_integer(8 * _type.length))
+    _explicit(t.BIT, _type, bits.to_integer(8 * _type.length, str(_type)))
+
+_TEXT_NEEDS_SESSION: Final = REG_OIDS | {oid for oid, one in t.DEFINITIONS.items() if one.category == "D"}
+_OUTPUT_NEEDS_SESSION: Final = REG_OIDS | {
+    one.oid for one in (t.BYTEA, t.FLOAT4, t.FLOAT8, t.DATE, t.TIMESTAMP, t.TIMESTAMPTZ, t.INTERVAL, t.RECORD)
 }
-_FITTED: Final = {
-    (row.source, row.target): row.fitted
-    for definition in DEFINITIONS.values()
-    for row in definition.casts
-    if row.fitted is not None
-}
-_TEXT_NEEDS_SESSION: Final = (
-    frozenset((1082, 1114, 1184)) | REG_OIDS | {oid for oid, d in DEFINITIONS.items() if d.reads_session}
-)
-_OUTPUT_NEEDS_SESSION: Final = frozenset((17, 700, 701, 1082, 1114, 1184, 1186, 2249)) | REG_OIDS
 
 
 @lru_cache(maxsize=4096)
 def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -> Cast | None:
     """Find the cast between two types that is allowed in a context, or return None."""
-    if target.typmod >= 0 and (source.oid, target.oid) in _FITTED and context == "explicit":
-        return Cast(_FITTED[source.oid, target.oid](target.typmod))
+    if (
+        target.oid == t.BIT.oid
+        and target.typmod >= 0
+        and source in (t.INT4, t.INT8)
+        and context == "explicit"
+    ):
+        return Cast(
+            bits.of_integer(target.typmod)
+        )  # it takes the last bits, where the modifier would take the first
     base = _base_cast(source, target, context)
     if base is None or target.typmod < 0 or (source.oid == target.oid and source.typmod == target.typmod):
         return base
-    apply = typmod_applier(target, explicit=context == "explicit")
+    apply = t.typmod_applier(target, explicit=context == "explicit")
     if apply is None:
         return base
     if base.fn is None:
@@ -274,14 +289,14 @@ def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -
 def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | None:
     if source.oid == target.oid:
         return Cast()
-    if source.oid == UNKNOWN.oid:
+    if source.oid == t.UNKNOWN.oid:
         return _input_cast(target)
-    if source.category == "C" and target.oid == RECORD.oid:
+    if source.category == "C" and target.oid == t.RECORD.oid:
         return Cast()
     row = _TABLE.get((source.oid, target.oid))
     if row is not None and _RANK[row[0]] <= _RANK[context]:
-        return Cast(row[1], row[2], row[3], "s" if row[3] else "i")
-    if source.oid in (25, 1043) and target.oid == 2205:
+        return row[1]
+    if source.oid in t.TEXT_OIDS and target.oid == t.REGCLASS.oid:
         return _input_cast(target)
     from_vector = source.oid in _VECTORS and context != "explicit"
     if source.element and target.element and target.oid not in _VECTORS and not from_vector:
@@ -295,13 +310,13 @@ def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | Non
 
 def _reads_session(sql_type: SqlType) -> bool:
     """Whether a type's text form depends on the catalog, or on the time zone as that of tstzrange does."""
-    return reads_names(sql_type) or (sql_type.element or sql_type.oid) in RANGE_ELEMENTS | MULTIRANGES
+    return t.reads_names(sql_type) or (sql_type.element or sql_type.oid) in t.RANGE_ELEMENTS | MULTIRANGES
 
 
 def _input_cast(target: SqlType) -> Cast | None:
-    if target.category == "P" and target.oid not in (2275, 2278):
+    if target.category == "P" and target.oid not in (t.CSTRING.oid, t.VOID.oid):
         return None
-    parse = text_parser(target if target.oid == 1186 else target.base)
+    parse = text_parser(target if target.oid == t.INTERVAL.oid else target.base)
     element = find_type(target.element)
     if target.name != "regconfig" and (  # those are all built in
         _reads_session(target)
@@ -309,7 +324,7 @@ def _input_cast(target: SqlType) -> Cast | None:
         or (element is not None and element.oid in _TEXT_NEEDS_SESSION)
     ):
         return Cast(lambda ctx, text: parse(text, ctx), None, _SESSION, "s")
-    if target.category == "S" and target.oid != 19:
+    if target.category == "S" and target.oid != t.NAME.oid:
         return Cast()
     return Cast(lambda text: parse(text, DEFAULT_CONTEXT))
 
@@ -321,7 +336,11 @@ def _output_cast(source: SqlType) -> Cast:
         or source.oid in _OUTPUT_NEEDS_SESSION
         or (element is not None and element.oid in _OUTPUT_NEEDS_SESSION)
     ):
-        immutable = source.oid in (17, 700, 701)  # as in PostgreSQL, despite their settings
+        immutable = source.oid in (
+            t.BYTEA.oid,
+            t.FLOAT4.oid,
+            t.FLOAT8.oid,
+        )  # as in PostgreSQL, despite their settings
         return Cast(lambda ctx, v: text_formatter(source, ctx)(v), None, _SESSION, "i" if immutable else "s")
     formatter = text_formatter(source)
     return Cast(formatter, "str({0})" if formatter is str else None)
@@ -361,24 +380,24 @@ def cannot_cast(source: SqlType, target: SqlType) -> Exception:
 @lru_cache(maxsize=8192)
 def can_coerce(source_oid: int, target_oid: int) -> bool:
     """Whether an argument of one type is accepted where another is declared (implicit context)."""
-    if source_oid in (target_oid, UNKNOWN.oid):
+    if source_oid in (target_oid, t.UNKNOWN.oid):
         return True
-    if target_oid in (2276, 2283, 5077):
+    if target_oid in (t.ANY.oid, t.ANYELEMENT.oid, t.ANYCOMPATIBLE.oid):
         return True
-    if target_oid == 3500:
-        return USER_TYPES <= source_oid < ROW_TYPES and source_oid % 2 == 0
-    if source_oid == RECORD.oid and target_oid >= ROW_TYPES:
+    if target_oid == t.ANYENUM.oid:
+        return t.USER_TYPES <= source_oid < t.ROW_TYPES and source_oid % 2 == 0
+    if source_oid == t.RECORD.oid and target_oid >= t.ROW_TYPES:
         return target_oid % 2 == 0  # field by field, which the binder does
     source, target = find_type(source_oid), find_type(target_oid)
     if source is None or target is None:
         return False
-    if target_oid == 2776:
+    if target_oid == t.ANYNONARRAY.oid:
         return not source.element
-    if target_oid in (2277, 5078):
+    if target_oid in (t.ANYARRAY.oid, t.ANYCOMPATIBLEARRAY.oid):
         return bool(source.element)
     return find_cast(source, target, "implicit") is not None
 
 
 def all_casts() -> list[tuple[int, int, Context, bool]]:
     """(source, target, context, whether the value changes) of every row of the table, for pg_cast."""
-    return [(source, target, row[0], row[1] is not None) for (source, target), row in _TABLE.items()]
+    return [(source, target, row[0], row[1].fn is not None) for (source, target), row in _TABLE.items()]

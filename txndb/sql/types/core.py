@@ -1,4 +1,4 @@
-"""SQL types: what a type is, the registry by OID and by SQL name, type modifiers, and PostgreSQL's `format_type`.
+"""SQL types: one definition for each built-in type, look-ups by OID and by name, and PostgreSQL's `format_type`.
 
 Invariants
 1. A `SqlType` is a value: equal fields mean the same type, and the registry holds each with typmod -1.
@@ -7,28 +7,24 @@ Invariants
    2000-01-01, are of kind int. "+inf"/"-inf" of dates are the extreme int32/int64.
 3. OIDs, categories, preferred types and typmod encodings are those of PostgreSQL 15's catalog (pg_type.dat).
 
-Newer types are defined by one record each (`builtin`), from which the tables here and in the siblings are filled.
-It holds no values and no functions on values; those are in the sibling modules.
+Input and output, operators, keys and pg_type are all derived from the definitions. Casts are declared in `casts`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from functools import lru_cache
-from typing import Any, Final
+from functools import lru_cache, partial
+from typing import Any, Final, ParamSpec
 
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.types.builtin import DEFINITIONS, TEMPORAL_PRECISION_MAX, spell_temporal, temporal_typmod
-from txndb.sql.types.datetime import interval
-from txndb.sql.types.numeric.decimals import VARLENA_HEADER_BYTES
-from txndb.sql.types.numeric.decimals import numeric_precision_scale as numeric_precision_scale
+from txndb.sql.types import representations as values
+from txndb.sql.types import typmods
+from txndb.sql.types.representations import Representation
 
-CHARACTERS_MAX: Final = 10_485_760
-NUMERIC_PRECISION_MAX: Final = 1000
-NAME_BYTES_MAX: Final = 63
+P = ParamSpec("P")
 
 
 class SqlType(msgspec.Struct, frozen=True, gc=False):
@@ -74,86 +70,180 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
         return format_type(self.oid, self.typmod)
 
 
-# oid, name, kind, length, category, preferred, array oid
-_SCALARS: Final = (
-    (16, "bool", "bool", 1, "B", True, 1000),
-    (17, "bytea", "bytes", -1, "U", False, 1001),
-    (18, "char", "str", 1, "Z", False, 1002),
-    (19, "name", "str", 64, "S", False, 1003),
-    (20, "int8", "int", 8, "N", False, 1016),
-    (21, "int2", "int", 2, "N", False, 1005),
-    (23, "int4", "int", 4, "N", False, 1007),
-    (24, "regproc", "int", 4, "N", False, 1008),
-    (25, "text", "str", -1, "S", True, 1009),
-    (26, "oid", "int", 4, "N", True, 1028),
-    (28, "xid", "int", 4, "U", False, 1011),
-    (194, "pg_node_tree", "str", -1, "Z", False, 0),
-    (700, "float4", "float", 4, "N", False, 1021),
-    (701, "float8", "float", 8, "N", True, 1022),
-    (705, "unknown", "str", -2, "X", False, 0),
-    (1033, "aclitem", "str", 12, "U", False, 1034),
-    (1042, "bpchar", "str", -1, "S", False, 1014),
-    (1043, "varchar", "str", -1, "S", False, 1015),
-    (1082, "date", "int", 4, "D", False, 1182),
-    (1114, "timestamp", "int", 8, "D", False, 1115),
-    (1184, "timestamptz", "int", 8, "D", True, 1185),
-    (1186, "interval", "interval", 16, "T", True, 1187),
-    (1700, "numeric", "decimal", -1, "N", False, 1231),
-    (1790, "refcursor", "str", -1, "U", False, 2201),
-    (2202, "regprocedure", "int", 4, "N", False, 2207),
-    (2203, "regoper", "int", 4, "N", False, 2208),
-    (2204, "regoperator", "int", 4, "N", False, 2209),
-    (2205, "regclass", "int", 4, "N", False, 2210),
-    (2206, "regtype", "int", 4, "N", False, 2211),
-    (2249, "record", "record", -1, "P", False, 2287),
-    (2275, "cstring", "str", -2, "P", False, 1263),
-    (2276, "any", "any", 4, "P", False, 0),
-    (2277, "anyarray", "array", -1, "P", False, 0),
-    (2278, "void", "void", 4, "P", False, 0),
-    (2279, "trigger", "any", 4, "P", False, 0),
-    (2281, "internal", "any", 8, "P", False, 0),
-    (2283, "anyelement", "any", 4, "P", False, 0),
-    (3734, "regconfig", "int", 4, "N", False, 3735),
-    (3769, "regdictionary", "int", 4, "N", False, 3770),
-    (3838, "event_trigger", "any", 4, "P", False, 0),
-    (3500, "anyenum", "any", 4, "P", False, 0),
-    (2776, "anynonarray", "any", 4, "P", False, 0),
-    (2950, "uuid", "uuid", 16, "U", False, 2951),
-    (3904, "int4range", "str", -1, "R", False, 3905),
-    (3906, "numrange", "str", -1, "R", False, 3907),
-    (3908, "tsrange", "str", -1, "R", False, 3909),
-    (3910, "tstzrange", "str", -1, "R", False, 3911),
-    (3912, "daterange", "str", -1, "R", False, 3913),
-    (3926, "int8range", "str", -1, "R", False, 3927),
-    (4089, "regnamespace", "int", 4, "N", False, 4090),
-    (4096, "regrole", "int", 4, "N", False, 4097),
-    (4191, "regcollation", "int", 4, "N", False, 4192),
-    (4451, "int4multirange", "str", -1, "R", False, 6150),
-    (4532, "nummultirange", "str", -1, "R", False, 6151),
-    (4533, "tsmultirange", "str", -1, "R", False, 6152),
-    (4534, "tstzmultirange", "str", -1, "R", False, 6153),
-    (4535, "datemultirange", "str", -1, "R", False, 6155),
-    (4536, "int8multirange", "str", -1, "R", False, 6157),
-    (5077, "anycompatible", "any", 4, "P", False, 0),
-    (5078, "anycompatiblearray", "array", -1, "P", False, 0),
+class TypeDefinition(msgspec.Struct, frozen=True):
+    """A built-in type. Its oids, name and category are those of PostgreSQL's pg_type."""
+
+    oid: int
+    array: int
+    name: str
+    category: str
+    values: Representation
+    title: str = ""
+    """The type's SQL spelling, if it differs from the name."""
+    modifier: typmods.Modifier | None = None
+    preferred: bool = False
+    element: int = 0
+    ordered: bool = True
+    """Whether its values can be sorted and grouped."""
+    comparisons: bool = True
+    """Whether it gets the usual comparison operators. Other types have special ones, or use those of another type."""
+    extremes: bool = False
+    """Whether min() and max() take it."""
+    stored_since: int = 3
+    """The cluster version from which a column may have this type, or 0 if none may."""
+    extension: str = ""
+
+
+DEFINITIONS: Final[dict[int, TypeDefinition]] = {}
+_BY_OID: Final[dict[int, SqlType]] = {}
+
+
+def _register(one: TypeDefinition) -> SqlType:
+    DEFINITIONS[one.oid] = one
+    if one.array and not one.element:
+        _BY_OID[one.array] = SqlType(one.array, f"_{one.name}", "array", category="A", element=one.oid)
+    kind, length = one.values.kind, one.values.length
+    _BY_OID[one.oid] = SqlType(
+        one.oid, one.name, kind, -1, length, one.category, one.preferred, one.element, one.array
+    )
+    return _BY_OID[one.oid]
+
+
+def _registering(make: Callable[P, TypeDefinition]) -> Callable[P, SqlType]:
+    return lambda *args, **kwargs: _register(make(*args, **kwargs))
+
+
+_define: Final = _registering(TypeDefinition)
+_basic: Final = partial(_define, stored_since=1)
+_ranked: Final = partial(_basic, extremes=True)
+"""These two define the types that the first release could store, without and with min() and max()."""
+_internal: Final = partial(_define, comparisons=False, stored_since=0)
+
+
+def _pseudo(oid: int, name: str, kind: str = "any", length: int = 4, title: str = "") -> SqlType:
+    return _internal(oid, 0, name, "P", Representation(kind, length), title)
+
+
+def _reg(oid: int, array: int, name: str) -> SqlType:
+    """Define a type whose values are oids, and whose text form is a name in the catalog."""
+    return _internal(oid, array, name, "N", Representation("int", 4))
+
+
+RANGE_ELEMENTS: Final[dict[int, int]] = {}
+"""Maps each range type to its element type."""
+MULTIRANGES: Final[dict[int, int]] = {}
+"""Maps each multirange type to its range type."""
+
+
+def _range(oid: int, prefix: str, element: SqlType, multirange: int, multirange_array: int) -> SqlType:
+    RANGE_ELEMENTS[oid], MULTIRANGES[multirange] = element.oid, oid
+    _define(multirange, multirange_array, f"{prefix}multirange", "R", Representation("str"))
+    return _define(oid, oid + 1, f"{prefix}range", "R", Representation("str"))
+
+
+BOOL: Final = _basic(16, 1000, "bool", "B", values.BOOL, "boolean", preferred=True)
+BYTEA: Final = _basic(17, 1001, "bytea", "U", values.BYTEA)
+UUID: Final = _basic(2950, 2951, "uuid", "U", values.UUID)
+
+INT2: Final = _ranked(21, 1005, "int2", "N", values.INT2, "smallint")
+INT4: Final = _ranked(23, 1007, "int4", "N", values.INT4, "integer")
+INT8: Final = _ranked(20, 1016, "int8", "N", values.INT8, "bigint")
+OID: Final = _ranked(26, 1028, "oid", "N", values.OID, preferred=True)
+FLOAT4: Final = _ranked(700, 1021, "float4", "N", values.FLOAT4, "real", comparisons=False)
+FLOAT8: Final = _ranked(
+    701, 1022, "float8", "N", values.FLOAT8, "double precision", preferred=True, comparisons=False
+)
+NUMERIC: Final = _ranked(1700, 1231, "numeric", "N", values.NUMERIC, "", typmods.NUMERIC, comparisons=False)
+MONEY: Final = _define(790, 791, "money", "N", values.MONEY, extremes=True)
+
+TEXT: Final = _basic(25, 1009, "text", "S", values.TEXT, preferred=True, extremes=True)
+BPCHAR: Final = _basic(1042, 1014, "bpchar", "S", values.BPCHAR, "character", typmods.BPCHAR, extremes=True)
+VARCHAR: Final = _basic(
+    1043, 1015, "varchar", "S", values.TEXT, "character varying", typmods.VARCHAR, comparisons=False
+)
+NAME: Final = _basic(19, 1003, "name", "S", values.NAME)
+CHAR_INTERNAL: Final = _define(18, 1002, "char", "Z", values.CHAR, '"char"', stored_since=0)
+CITEXT: Final = _define(13900, 13901, "citext", "S", values.CITEXT, extremes=True, extension="citext")
+BIT: Final = _define(1560, 1561, "bit", "V", values.BITS, "", typmods.BIT)
+VARBIT: Final = _define(1562, 1563, "varbit", "V", values.BITS, "bit varying", typmods.VARBIT, preferred=True)
+
+DATE: Final = _basic(1082, 1182, "date", "D", values.DATE, extremes=True)
+TIME: Final = _define(
+    1083, 1183, "time", "D", values.TIME, "time without time zone", typmods.TIME, extremes=True
+)
+TIMETZ: Final = _define(
+    1266, 1270, "timetz", "D", values.TIMETZ, "time with time zone", typmods.TIMETZ, extremes=True
+)
+TIMESTAMP: Final = _ranked(
+    1114, 1115, "timestamp", "D", values.TIMESTAMP, "timestamp without time zone", typmods.TIMESTAMP
+)
+TIMESTAMPTZ: Final = _ranked(
+    1184, 1185, "timestamptz", "D", values.TIMESTAMPTZ, "timestamp with time zone", typmods.TIMESTAMPTZ, True
+)
+INTERVAL: Final = _define(
+    1186, 1187, "interval", "T", values.INTERVAL, "", typmods.INTERVAL, preferred=True, extremes=True
 )
 
+JSON: Final = _define(114, 199, "json", "U", values.JSON, ordered=False, comparisons=False)
+JSONB: Final = _define(3802, 3807, "jsonb", "U", values.JSONB)
+JSONPATH: Final = _internal(4072, 4073, "jsonpath", "U", values.JSONPATH, ordered=False)
+TSVECTOR: Final = _define(3614, 3643, "tsvector", "U", values.TSVECTOR)
+TSQUERY: Final = _define(3615, 3645, "tsquery", "U", values.TSQUERY)
+INET: Final = _define(869, 1041, "inet", "I", values.INET, preferred=True, extremes=True)
+CIDR: Final = _define(650, 651, "cidr", "I", values.CIDR)
+MACADDR: Final = _define(829, 1040, "macaddr", "U", values.MACADDR)
+MACADDR8: Final = _define(774, 775, "macaddr8", "U", values.MACADDR8)
 
-def _build_registry() -> dict[int, SqlType]:
-    registry: dict[int, SqlType] = {}
-    for oid, name, kind, length, category, preferred, array in _SCALARS:
-        registry[oid] = SqlType(oid, name, kind, -1, length, category, preferred, 0, array)
-        if array:
-            registry[array] = SqlType(array, "_" + name, "array", -1, -1, "A", False, oid, 0)
-    registry[22] = SqlType(22, "int2vector", "array", -1, -1, "A", False, 21, 1006)
-    registry[30] = SqlType(30, "oidvector", "array", -1, -1, "A", False, 26, 1013)
-    for d in DEFINITIONS.values():
-        registry[d.oid] = SqlType(d.oid, d.name, d.kind, -1, d.length, d.category, d.preferred, 0, d.array)
-        registry[d.array] = SqlType(d.array, "_" + d.name, "array", -1, -1, "A", False, d.oid, 0)
-    return registry
+INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
+NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)
+TSRANGE: Final = _range(3908, "ts", TIMESTAMP, 4533, 6152)
+TSTZRANGE: Final = _range(3910, "tstz", TIMESTAMPTZ, 4534, 6153)
+DATERANGE: Final = _range(3912, "date", DATE, 4535, 6155)
+INT8RANGE: Final = _range(3926, "int8", INT8, 4536, 6157)
 
+REGPROC: Final = _reg(24, 1008, "regproc")
+REGPROCEDURE: Final = _reg(2202, 2207, "regprocedure")
+REGOPER: Final = _reg(2203, 2208, "regoper")
+REGOPERATOR: Final = _reg(2204, 2209, "regoperator")
+REGCLASS: Final = _reg(2205, 2210, "regclass")
+REGTYPE: Final = _reg(2206, 2211, "regtype")
+REGDICTIONARY: Final = _reg(3769, 3770, "regdictionary")
+REGNAMESPACE: Final = _reg(4089, 4090, "regnamespace")
+REGROLE: Final = _reg(4096, 4097, "regrole")
+REGCOLLATION: Final = _reg(4191, 4192, "regcollation")
+REGCONFIG: Final = _internal(3734, 3735, "regconfig", "N", values.REGCONFIG)
 
-_BY_OID: Final = _build_registry()
+XID: Final = _internal(28, 1011, "xid", "U", values.XID)
+INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation("array"), element=INT2.oid)
+OIDVECTOR: Final = _internal(30, 1013, "oidvector", "A", Representation("array"), element=OID.oid)
+PG_NODE_TREE: Final = _internal(194, 0, "pg_node_tree", "Z", values.TEXT)
+ACLITEM: Final = _internal(1033, 1034, "aclitem", "U", values.TEXT._replace(length=12))
+REFCURSOR: Final = _internal(1790, 2201, "refcursor", "U", values.TEXT)
+UNKNOWN: Final = _internal(705, 0, "unknown", "X", values.TEXT._replace(length=-2))
+CSTRING: Final = _internal(2275, 1263, "cstring", "P", values.TEXT._replace(length=-2))
+RECORD: Final = _internal(2249, 2287, "record", "P", Representation("record"))
+VOID: Final = _internal(2278, 0, "void", "P", values.VOID)
+TRIGGER: Final = _pseudo(2279, "trigger")
+EVENT_TRIGGER: Final = _pseudo(3838, "event_trigger")
+INTERNAL: Final = _pseudo(2281, "internal", length=8)
+ANY: Final = _pseudo(2276, "any", title='"any"')
+ANYELEMENT: Final = _pseudo(2283, "anyelement")
+ANYARRAY: Final = _pseudo(2277, "anyarray", "array", -1)
+ANYNONARRAY: Final = _pseudo(2776, "anynonarray")
+ANYENUM: Final = _pseudo(3500, "anyenum")
+ANYCOMPATIBLE: Final = _pseudo(5077, "anycompatible")
+ANYCOMPATIBLEARRAY: Final = _pseudo(5078, "anycompatiblearray", "array", -1)
+
+TEXT_ARRAY: Final = _BY_OID[TEXT.array]
+INTEGER_OIDS: Final = frozenset((INT2.oid, INT4.oid, INT8.oid))
+TEXT_OIDS: Final = frozenset((TEXT.oid, VARCHAR.oid))
+REG_OIDS: Final = frozenset(oid for oid, one in DEFINITIONS.items() if one.name.startswith("reg"))
+TYPE_EXTENSIONS: Final = {one.name: one.extension for one in DEFINITIONS.values() if one.extension}
+"""The extension of each type that belongs to one, by the type's name."""
+_EXTENSIONS: Final = {
+    oid: d.extension for d in DEFINITIONS.values() if d.extension for oid in (d.oid, d.array)
+}
+_OBJECT_NAMES: Final = {one.oid for one in (REGPROC, REGPROCEDURE, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE)}
 
 USER_TYPES: Final = 1 << 30
 """The first oid of user-defined types. An enum type has an even oid, and its array type the next odd one."""
@@ -179,70 +269,20 @@ def _user_type(oid: int) -> SqlType:
     return SqlType(oid, "enum", "int", -1, 4, "E", False, 0, oid + 1)
 
 
-BOOL: Final = _BY_OID[16]
-BYTEA: Final = _BY_OID[17]
-CHAR_INTERNAL: Final = _BY_OID[18]
-NAME: Final = _BY_OID[19]
-INT8: Final = _BY_OID[20]
-INT2: Final = _BY_OID[21]
-INT2VECTOR: Final = _BY_OID[22]
-INT4: Final = _BY_OID[23]
-REGPROC: Final = _BY_OID[24]
-TEXT: Final = _BY_OID[25]
-OID: Final = _BY_OID[26]
-XID: Final = _BY_OID[28]
-OIDVECTOR: Final = _BY_OID[30]
-PG_NODE_TREE: Final = _BY_OID[194]
-FLOAT4: Final = _BY_OID[700]
-FLOAT8: Final = _BY_OID[701]
-UNKNOWN: Final = _BY_OID[705]
-ACLITEM: Final = _BY_OID[1033]
-BPCHAR: Final = _BY_OID[1042]
-VARCHAR: Final = _BY_OID[1043]
-DATE: Final = _BY_OID[1082]
-TIMESTAMP: Final = _BY_OID[1114]
-TIMESTAMPTZ: Final = _BY_OID[1184]
-INTERVAL: Final = _BY_OID[1186]
-NUMERIC: Final = _BY_OID[1700]
-REGPROCEDURE: Final = _BY_OID[2202]
-REGCLASS: Final = _BY_OID[2205]
-REGTYPE: Final = _BY_OID[2206]
-RECORD: Final = _BY_OID[2249]
-CSTRING: Final = _BY_OID[2275]
-ANY: Final = _BY_OID[2276]
-ANYARRAY: Final = _BY_OID[2277]
-VOID: Final = _BY_OID[2278]
-TRIGGER: Final = _BY_OID[2279]
-ANYELEMENT: Final = _BY_OID[2283]
-ANYNONARRAY: Final = _BY_OID[2776]
-UUID: Final = _BY_OID[2950]
-REGNAMESPACE: Final = _BY_OID[4089]
-REGROLE: Final = _BY_OID[4096]
-ANYCOMPATIBLE: Final = _BY_OID[5077]
-ANYCOMPATIBLEARRAY: Final = _BY_OID[5078]
-ANYENUM: Final = _BY_OID[3500]
-BIT: Final = _BY_OID[1560]
-VARBIT: Final = _BY_OID[1562]
-CIDR: Final = _BY_OID[650]
-INET: Final = _BY_OID[869]
-CITEXT: Final = _BY_OID[13900]
-JSON: Final = _BY_OID[114]
-JSONB: Final = _BY_OID[3802]
-JSONPATH: Final = _BY_OID[4072]
-MACADDR: Final = _BY_OID[829]
-MACADDR8: Final = _BY_OID[774]
-MONEY: Final = _BY_OID[790]
-REGCONFIG: Final = _BY_OID[3734]
-TEXT_ARRAY: Final = _BY_OID[1009]
-TIME: Final = _BY_OID[1083]
-TIMETZ: Final = _BY_OID[1266]
-TSQUERY: Final = _BY_OID[3615]
-TSVECTOR: Final = _BY_OID[3614]
+def type_extension(oid: int) -> str:
+    """Return the name of the extension that a type or an array type belongs to, or ""."""
+    return _EXTENSIONS.get(oid, "")
+
+
+def values_of(sql_type: SqlType) -> Representation:
+    """Return the representation of a type. That of an array or of a user's type has no functions."""
+    found = DEFINITIONS.get(sql_type.oid)
+    return Representation(sql_type.kind) if found is None else found.values
 
 
 def names_objects(sql_type: SqlType) -> bool:
     """Tell whether the text of a value names a function, relation, type, schema or role that DDL can change."""
-    return (sql_type.element or sql_type.oid) in (24, 2202, 2205, 2206, 4089, 4096)
+    return (sql_type.element or sql_type.oid) in _OBJECT_NAMES
 
 
 def reads_names(sql_type: SqlType) -> bool:
@@ -256,49 +296,14 @@ def row_type(fields: Iterable[tuple[SqlType, str]]) -> SqlType:
     return msgspec.structs.replace(RECORD, fields=tuple((name, type_) for type_, name in fields))
 
 
-RANGE_ELEMENTS: Final = {3904: 23, 3906: 1700, 3908: 1114, 3910: 1184, 3912: 1082, 3926: 20}
-"""Maps each range type to its element type."""
-MULTIRANGES: Final = {4451: 3904, 4532: 3906, 4533: 3908, 4534: 3910, 4535: 3912, 4536: 3926}
-"""Maps each multirange type to its range type."""
-
-REG_OIDS: Final = frozenset((24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191))
-"""The oid-like types whose text form is a catalog name."""
-
-_SQL_NAMES: Final = {
-    "boolean": "bool",
-    "smallint": "int2",
-    "int": "int4",
-    "integer": "int4",
-    "bigint": "int8",
-    "real": "float4",
-    "double precision": "float8",
-    "decimal": "numeric",
-    "dec": "numeric",
-    "character varying": "varchar",
-    "char varying": "varchar",
-    "timestamp without time zone": "timestamp",
-    "timestamp with time zone": "timestamptz",
-    '"char"': "char",
-    "anynonarray": "anynonarray",
-} | {d.title: d.name for d in DEFINITIONS.values() if d.title}
-
-_DISPLAY_NAMES: Final = {
-    16: "boolean",
-    18: '"char"',
-    20: "bigint",
-    21: "smallint",
-    23: "integer",
-    700: "real",
-    701: "double precision",
-    1042: "character",
-    1043: "character varying",
-    1114: "timestamp without time zone",
-    1184: "timestamp with time zone",
-    2276: '"any"',
-} | {d.oid: d.title for d in DEFINITIONS.values() if d.title}
-
-_BY_NAME: Final = {t.name: t for t in _BY_OID.values()} | {
-    alias: next(t for t in _BY_OID.values() if t.name == name) for alias, name in _SQL_NAMES.items()
+_BY_NAME: Final = {
+    **{one.name: one for one in _BY_OID.values()},
+    **{
+        one.title: _BY_OID[oid]
+        for oid, one in DEFINITIONS.items()
+        if one.title and oid not in (BPCHAR.oid, ANY.oid)
+    },
+    **{"int": INT4, "decimal": NUMERIC, "dec": NUMERIC, "char varying": VARCHAR},
 }
 
 
@@ -358,13 +363,35 @@ def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = Fals
 
 def _lookup_scalar(name: str, modifiers: Sequence[int], quoted: bool) -> SqlType:
     if not quoted and name in ("char", "character"):
-        return BPCHAR.with_typmod(_typmod(BPCHAR, modifiers or (1,)))
+        return BPCHAR.with_typmod(typmods.BPCHAR.encode(modifiers or (1,)))
     if not quoted and name == "float":
         return _float_of(modifiers)
     found = _BY_NAME.get(name)
     if found is None:
         raise sql_error("42704", f'type "{name}" does not exist')
-    return found.with_typmod(_typmod(found, modifiers)) if modifiers else found
+    if not modifiers:
+        return found
+    if (modifier := _modifier_of(found.oid)) is None:
+        raise sql_error("42601", f'type modifier is not allowed for type "{found.name}"')
+    return found.with_typmod(modifier.encode(modifiers))
+
+
+def _modifier_of(oid: int) -> typmods.Modifier | None:
+    return DEFINITIONS[oid].modifier if oid in DEFINITIONS else None
+
+
+def typmod_applier(sql_type: SqlType, *, explicit: bool) -> Callable[[Any], Any] | None:
+    """Return the function that makes a value fit the type's modifier, or None when there is nothing to do."""
+    if sql_type.typmod < 0 or (modifier := _modifier_of(sql_type.element or sql_type.oid)) is None:
+        return None
+    apply = modifier.fit(sql_type.typmod, explicit)
+    if apply is None or not sql_type.element:
+        return apply
+
+    def each(value: list[Any]) -> list[Any]:
+        return [None if v is None else each(v) if isinstance(v, list) else apply(v) for v in value]
+
+    return each
 
 
 def _float_of(modifiers: Sequence[int]) -> SqlType:
@@ -377,55 +404,6 @@ def _float_of(modifiers: Sequence[int]) -> SqlType:
     return FLOAT4 if modifiers[0] <= 24 else FLOAT8
 
 
-def _typmod(base: SqlType, modifiers: Sequence[int]) -> int:
-    """Encode the modifiers written after a type name, as the type's typmodin function does."""
-    if base.oid in (1042, 1043):
-        return _length_typmod("char" if base.oid == 1042 else "varchar", modifiers)
-    if base.oid == 1700:
-        return _numeric_typmod(modifiers)
-    if base.oid in (1114, 1184):
-        suffix = " WITH TIME ZONE" if base.oid == 1184 else ""
-        return temporal_typmod("TIMESTAMP", suffix, modifiers)
-    if base.oid == 1186:
-        return _INTERVAL_FULL_RANGE << 16 | temporal_typmod("INTERVAL", "", modifiers)
-    definition = DEFINITIONS.get(base.oid)
-    if definition is not None and definition.modifier is not None:
-        return definition.modifier(modifiers)
-    raise sql_error("42601", f'type modifier is not allowed for type "{base.name}"')
-
-
-_INTERVAL_FULL_RANGE: Final = 0x7FFF
-
-
-def _length_typmod(name: str, modifiers: Sequence[int]) -> int:
-    if len(modifiers) != 1:
-        raise sql_error("22023", "invalid type modifier")
-    if modifiers[0] < 1:
-        raise sql_error("22023", f"length for type {name} must be at least 1")
-    if modifiers[0] > CHARACTERS_MAX:
-        raise sql_error("22023", f"length for type {name} cannot exceed {CHARACTERS_MAX}")
-    return modifiers[0] + VARLENA_HEADER_BYTES
-
-
-def _numeric_typmod(modifiers: Sequence[int]) -> int:
-    if len(modifiers) not in (1, 2):
-        raise sql_error("22023", "invalid NUMERIC type modifier")
-    precision = modifiers[0]
-    scale = modifiers[1] if len(modifiers) == 2 else 0
-    if not 1 <= precision <= NUMERIC_PRECISION_MAX:
-        raise sql_error(
-            "22023", f"NUMERIC precision {precision} must be between 1 and {NUMERIC_PRECISION_MAX}"
-        )
-    if not -NUMERIC_PRECISION_MAX <= scale <= NUMERIC_PRECISION_MAX:
-        raise sql_error("22023", f"NUMERIC scale {scale} must be between -1000 and 1000")
-    return (precision << 16 | scale & 0x7FF) + VARLENA_HEADER_BYTES
-
-
-def character_length(typmod: int) -> int:
-    """The n of CHAR(n) or VARCHAR(n); -1 when the modifier is absent."""
-    return typmod - VARLENA_HEADER_BYTES if typmod >= VARLENA_HEADER_BYTES else -1
-
-
 def format_type(oid: int, typmod: int | None = None) -> str:
     """The SQL spelling of a type, as PostgreSQL's `format_type`; None = no modifier given."""
     if oid == 0:
@@ -436,28 +414,9 @@ def format_type(oid: int, typmod: int | None = None) -> str:
     found = _BY_OID.get(oid)
     if found is None:
         return "???"
-    if found.category == "A" and oid not in (22, 30):
+    if found.category == "A" and not found.is_vector:
         return format_type(found.element, typmod) + "[]"
-    if oid == 1042 and typmod == -1:
+    if oid == BPCHAR.oid and typmod == -1:
         return "bpchar"
-    name = _DISPLAY_NAMES.get(oid, found.name)
-    return name if typmod is None or typmod < 0 else _with_modifier(oid, name, typmod)
-
-
-def _with_modifier(oid: int, name: str, typmod: int) -> str:
-    if oid in (1042, 1043):
-        length = character_length(typmod)
-        return f"{name}({length})" if length > 0 else name
-    if oid == 1700:
-        if typmod < VARLENA_HEADER_BYTES:
-            return name
-        precision, scale = numeric_precision_scale(typmod)
-        return f"{name}({precision},{scale})"
-    if oid in (1114, 1184):
-        return spell_temporal(name, typmod)
-    if oid == 1186:
-        precision, fields = typmod & 0xFFFF, interval.fields_of(typmod)
-        spelled = f"{name} {fields}" if fields else name
-        return f"{spelled}({precision})" if precision <= TEMPORAL_PRECISION_MAX else spelled
-    definition = DEFINITIONS.get(oid)
-    return name if definition is None or definition.spell is None else definition.spell(name, typmod)
+    name, modifier = DEFINITIONS[oid].title or found.name, _modifier_of(oid)
+    return name if typmod is None or typmod < 0 or modifier is None else modifier.spell(name, typmod)

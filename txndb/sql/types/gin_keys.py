@@ -20,14 +20,13 @@ from decimal import Decimal
 from typing import Any, Final
 
 from txndb.encoding.keys import encode_decimal, encode_key, encode_str
-from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.core import JSONB, TEXT_OIDS, SqlType, type_by_oid
 from txndb.sql.types.json.text import load
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.ordering import elements, key_form
 from txndb.sql.types.search import matching, queries, vectors
 
 Terms = list[bytes]
-JSONB: Final = 3802
 OPERATORS: Final = {
     "array_ops": ("@>", "&&"),
     "jsonb_ops": ("@>", "?", "?|", "?&"),
@@ -47,9 +46,9 @@ def classes_of(type_: SqlType) -> tuple[str, ...]:
         return ("array_ops",)
     if type_.name == "tsvector":
         return ("tsvector_ops",)
-    if type_.oid == JSONB:
+    if type_.oid == JSONB.oid:
         return ("jsonb_ops", "jsonb_path_ops")
-    return ("", "gin_trgm_ops") if type_.oid in (25, 1043) else ("",)
+    return ("", "gin_trgm_ops") if type_.oid in TEXT_OIDS else ("",)
 
 
 def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:

@@ -273,7 +273,3 @@ def inverted(value: str) -> str:
     """~ inet."""
     address, mask = parts(value)
     return _moved(address, int(address) ^ ((1 << address.max_prefixlen) - 1), mask)
-
-
-INET: Final = 869
-CIDR: Final = 650

@@ -18,10 +18,7 @@ from typing import Any
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
-from txndb.sql.types.builtin import DEFINITIONS
-from txndb.sql.types.casts import strip_blanks
-from txndb.sql.types.core import MULTIRANGES, SqlType, element_of
-from txndb.sql.types.datetime import interval
+from txndb.sql.types.core import DEFINITIONS, MULTIRANGES, SqlType, element_of, values_of
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import field_types
 from txndb.sql.types.numeric import decimals
@@ -35,34 +32,20 @@ def sort_key(sql_type: SqlType) -> Key | None:
         return float_sort_key
     if sql_type.kind == "decimal":
         return decimals.sort_key
-    if sql_type.kind == "interval":
-        return interval.sort_key
-    if sql_type.oid == 1042:
-        return strip_blanks
-    if sql_type.kind == "array":
-        return _array_key(sql_type, sort_key)
-    if sql_type.oid in DEFINITIONS:
-        return DEFINITIONS[sql_type.oid].order
-    if sql_type.category == "R":
-        return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
-    return record_key if sql_type.kind == "record" else None
+    return _usual_key(sql_type, sort_key)
 
 
 def group_key(sql_type: SqlType) -> Key | None:
     """The equality key function of a type, None when values compare and hash by themselves."""
-    if sql_type.kind in ("float", "decimal"):
-        return _not_nan
-    if sql_type.kind == "interval":
-        return interval.sort_key
-    if sql_type.oid == 1042:
-        return strip_blanks
+    return _not_nan if sql_type.kind in ("float", "decimal") else _usual_key(sql_type, group_key)
+
+
+def _usual_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Key | None:
     if sql_type.kind == "array":
-        return _array_key(sql_type, group_key)
-    if sql_type.oid in DEFINITIONS:
-        return DEFINITIONS[sql_type.oid].order
+        return _array_key(sql_type, key_of)
     if sql_type.category == "R":
         return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
-    return record_key if sql_type.kind == "record" else None
+    return record_key if sql_type.kind == "record" else values_of(sql_type).order
 
 
 def compares(sql_type: SqlType) -> bool:
@@ -73,20 +56,15 @@ def compares(sql_type: SqlType) -> bool:
 
 def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
     """Return the kind and conversion for encoding values in keys, or None if they are encoded as they are."""
-    if sql_type.kind == "interval":
-        return "uuid", interval.key_form
     if sql_type.kind == "record":
         return "bytes", _record_form
-    if sql_type.oid == 1042:
-        return "str", strip_blanks
     if sql_type.kind == "array":
         element = element_of(sql_type)
         assert element is not None
         return "bytes", _array_form(element)
     if sql_type.category == "R":
         return "bytes", multiranges.key_form if sql_type.oid in MULTIRANGES else ranges.key_form
-    definition = DEFINITIONS.get(sql_type.oid)
-    return None if definition is None else definition.key
+    return values_of(sql_type).key
 
 
 def _array_form(element: SqlType) -> Form:

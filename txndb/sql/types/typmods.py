@@ -1,4 +1,4 @@
-"""Applying a type's modifier to a value: VARCHAR(n), CHAR(n), NUMERIC(p,s), TIMESTAMP(p), INTERVAL(p).
+"""Type modifiers, as in VARCHAR(n), NUMERIC(p,s) and TIMESTAMP(p): their encoding, spelling and effect on values.
 
 An assignment refuses what does not fit (22001, except surplus blanks); an explicit cast cuts characters off. NUMERIC
 rounds and refuses too large values (22003) in both.
@@ -6,15 +6,65 @@ rounds and refuses too large values (22003) in both.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from txndb.errors import sql_error
-from txndb.sql.types.builtin import DEFINITIONS
-from txndb.sql.types.core import SqlType, character_length, element_of
-from txndb.sql.types.datetime.calendar import round_timestamp
-from txndb.sql.types.datetime.interval import apply_interval_typmod
-from txndb.sql.types.numeric.decimals import apply_numeric_typmod
+from txndb.sql.types import bits
+from txndb.sql.types.datetime import calendar, clock, interval
+from txndb.sql.types.numeric.decimals import (
+    VARLENA_HEADER_BYTES,
+    apply_numeric_typmod,
+    numeric_precision_scale,
+)
+
+CHARACTERS_MAX: Final = 10_485_760
+NUMERIC_PRECISION_MAX: Final = 1000
+TEMPORAL_PRECISION_MAX: Final = 6
+_INTERVAL_FULL_RANGE: Final = 0x7FFF
+
+Fit = Callable[[int, bool], Callable[[Any], Any] | None]
+
+
+class Modifier(NamedTuple):
+    """The functions of a type that takes modifiers."""
+
+    encode: Callable[[Sequence[int]], int]
+    """Converts the modifiers in parentheses to a typmod."""
+    spell: Callable[[str, int], str]
+    """Returns the type's name with a typmod."""
+    fit: Fit
+    """Returns the function that coerces a value to a typmod, given the typmod and whether the cast is explicit."""
+
+
+def _length_typmod(name: str, modifiers: Sequence[int]) -> int:
+    if len(modifiers) != 1:
+        raise sql_error("22023", "invalid type modifier")
+    if modifiers[0] < 1:
+        raise sql_error("22023", f"length for type {name} must be at least 1")
+    if modifiers[0] > CHARACTERS_MAX:
+        raise sql_error("22023", f"length for type {name} cannot exceed {CHARACTERS_MAX}")
+    return modifiers[0] + VARLENA_HEADER_BYTES
+
+
+def _numeric_typmod(modifiers: Sequence[int]) -> int:
+    if len(modifiers) not in (1, 2):
+        raise sql_error("22023", "invalid NUMERIC type modifier")
+    precision = modifiers[0]
+    scale = modifiers[1] if len(modifiers) == 2 else 0
+    if not 1 <= precision <= NUMERIC_PRECISION_MAX:
+        raise sql_error(
+            "22023", f"NUMERIC precision {precision} must be between 1 and {NUMERIC_PRECISION_MAX}"
+        )
+    if not -NUMERIC_PRECISION_MAX <= scale <= NUMERIC_PRECISION_MAX:
+        raise sql_error("22023", f"NUMERIC scale {scale} must be between -1000 and 1000")
+    return (precision << 16 | scale & 0x7FF) + VARLENA_HEADER_BYTES
+
+
+def character_length(typmod: int) -> int:
+    """The n of CHAR(n) or VARCHAR(n); -1 when the modifier is absent."""
+    return typmod - VARLENA_HEADER_BYTES if typmod >= VARLENA_HEADER_BYTES else -1
 
 
 def fit_varchar(value: str, length: int) -> str:
@@ -40,38 +90,57 @@ def cut_char(value: str, length: int) -> str:
     return value[:length].ljust(length)
 
 
-def typmod_applier(sql_type: SqlType, *, explicit: bool) -> Callable[[Any], Any] | None:
-    """The function that makes a value fit the type's modifier, or None when there is nothing to do."""
-    typmod = sql_type.typmod
-    if typmod < 0:
-        return None
-    if sql_type.element:
-        return _array_applier(sql_type, explicit)
-    if sql_type.oid == 1043:
-        length = character_length(typmod)
-        return (lambda value: value[:length]) if explicit else (lambda value: fit_varchar(value, length))
-    if sql_type.oid == 1042:
-        length = character_length(typmod)
-        return (
-            (lambda value: cut_char(value, length)) if explicit else (lambda value: fit_char(value, length))
-        )
-    if sql_type.oid == 1700:
-        return lambda value: apply_numeric_typmod(value, typmod)
-    if sql_type.oid in (1114, 1184):
-        return lambda value: round_timestamp(value, typmod)
-    if sql_type.oid == 1186:
-        return lambda value: apply_interval_typmod(value, typmod)
-    definition = DEFINITIONS.get(sql_type.oid)
-    return None if definition is None or definition.fit is None else definition.fit(typmod, explicit)
+def _temporal_typmod(name: str, suffix: str, modifiers: Sequence[int]) -> int:
+    if len(modifiers) != 1:
+        raise sql_error("22023", "invalid type modifier")
+    if modifiers[0] < 0:
+        raise sql_error("22023", f"{name}({modifiers[0]}){suffix} precision must not be negative")
+    return min(modifiers[0], TEMPORAL_PRECISION_MAX)
 
 
-def _array_applier(sql_type: SqlType, explicit: bool) -> Callable[[Any], Any] | None:
-    element = element_of(sql_type)
-    apply = typmod_applier(element, explicit=explicit) if element is not None else None
-    if apply is None:
-        return None
+def _spell_length(name: str, typmod: int) -> str:
+    return f"{name}({length})" if (length := character_length(typmod)) > 0 else name
 
-    def each(value: list[Any]) -> list[Any]:
-        return [None if v is None else each(v) if isinstance(v, list) else apply(v) for v in value]
 
-    return each
+def _spell_numeric(name: str, typmod: int) -> str:
+    return (
+        name if typmod < VARLENA_HEADER_BYTES else "{}({},{})".format(name, *numeric_precision_scale(typmod))
+    )
+
+
+def _spell_interval(name: str, typmod: int) -> str:
+    precision, spelled = typmod & 0xFFFF, f"{name} {interval.fields_of(typmod)}".rstrip()
+    return f"{spelled}({precision})" if precision <= TEMPORAL_PRECISION_MAX else spelled
+
+
+def _rounding(round_: Callable[[Any, int], Any]) -> Fit:
+    return lambda typmod, explicit: lambda value: round_(value, typmod)
+
+
+def _characters(name: str, assign: Callable[[str, int], str], cut: Callable[[str, int], str]) -> Modifier:
+    def fit(typmod: int, explicit: bool) -> Callable[[str], str]:
+        convert, length = cut if explicit else assign, character_length(typmod)
+        return lambda value: convert(value, length)
+
+    return Modifier(partial(_length_typmod, name), _spell_length, fit)
+
+
+def _temporal(name: str, suffix: str, round_: Callable[[Any, int], Any]) -> Modifier:
+    encode = partial(_temporal_typmod, name, suffix)
+    return Modifier(encode, lambda title, typmod: title.replace(" ", f"({typmod}) ", 1), _rounding(round_))
+
+
+BPCHAR: Final = _characters("char", fit_char, cut_char)
+VARCHAR: Final = _characters("varchar", fit_varchar, lambda value, length: value[:length])
+BIT: Final = Modifier(bits.modifier("bit"), "{}({})".format, bits.fit_bit)
+VARBIT: Final = Modifier(bits.modifier("varbit"), "{}({})".format, bits.fit_varbit)
+NUMERIC: Final = Modifier(_numeric_typmod, _spell_numeric, _rounding(apply_numeric_typmod))
+TIME: Final = _temporal("TIME", "", clock.round_time)
+TIMETZ: Final = _temporal("TIME", " WITH TIME ZONE", clock.round_timetz)
+TIMESTAMP: Final = _temporal("TIMESTAMP", "", calendar.round_timestamp)
+TIMESTAMPTZ: Final = _temporal("TIMESTAMP", " WITH TIME ZONE", calendar.round_timestamp)
+INTERVAL: Final = Modifier(
+    lambda given: _INTERVAL_FULL_RANGE << 16 | _temporal_typmod("INTERVAL", "", given),
+    _spell_interval,
+    _rounding(interval.apply_interval_typmod),
+)

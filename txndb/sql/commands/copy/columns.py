@@ -14,22 +14,24 @@ from typing import Any, Final
 
 from txndb.sql import types
 from txndb.sql.commands.copy.fields import Column
-from txndb.sql.types.core import character_length, numeric_precision_scale
+from txndb.sql.types.core import BPCHAR, NUMERIC, TEXT_OIDS, VARCHAR
 from txndb.sql.types.datetime.calendar import EPOCH_ORDINAL
-from txndb.sql.types.textio import Parser
+from txndb.sql.types.numeric.decimals import numeric_precision_scale
+from txndb.sql.types.representations import Parser
+from txndb.sql.types.typmods import character_length
 
 ColumnParser = Callable[[Column, types.EvalContext], Sequence[Any]]
 
 
 def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
     """Return a function that converts a whole column as `parse`, the type's input function, would."""
-    if column_type.oid in (25, 1043) and column_type.typmod < 0:
+    if column_type.oid in TEXT_OIDS and column_type.typmod < 0:
         return lambda column, env: column
     bulk = _BULK.get(column_type.oid) if column_type.typmod < 0 else None
-    if column_type.typmod >= 0 and column_type.oid == 1700:
+    if column_type.typmod >= 0 and column_type.oid == NUMERIC.oid:
         bulk = _numerics(*numeric_precision_scale(column_type.typmod))
-    elif column_type.typmod >= 0 and column_type.oid in (1042, 1043):
-        bulk = _strings(character_length(column_type.typmod), padded=column_type.oid == 1042)
+    elif column_type.typmod >= 0 and column_type.oid in (BPCHAR.oid, VARCHAR.oid):
+        bulk = _strings(character_length(column_type.typmod), padded=column_type.oid == BPCHAR.oid)
 
     def parse_column(column: Column, env: types.EvalContext) -> Sequence[Any]:
         if bulk is not None:

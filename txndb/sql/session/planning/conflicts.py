@@ -8,7 +8,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.core import BPCHAR, type_by_oid
 from txndb.sql.types.ordering import key_form
 
 
@@ -30,7 +30,7 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
             except (ValueError, IndexError):
                 values = ()  # a span boundary, or only a key prefix
             if index.opclasses or any(
-                key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042
+                key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != BPCHAR.oid
             ):
                 values = ()  # the key does not encode the values themselves
             if not info.acl_checker(catalog).may_see(table, index.columns):

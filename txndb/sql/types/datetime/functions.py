@@ -410,16 +410,16 @@ def make_timestamptz_in(
     return calendar.from_zone(local, zone_by_name(zone_name) if east is None else fixed_zone(east))
 
 
-def overlapper(type_oid: int, first_span: bool, second_span: bool) -> Callable[..., bool | None]:
+def overlapper(type_name: str, first_span: bool, second_span: bool) -> Callable[..., bool | None]:
     """Return the function for (a, b) OVERLAPS (c, d), where b and d may be durations. A period excludes its end."""
-    zoned = type_oid == 1184 and (first_span or second_span)
+    zoned = type_name == "timestamptz" and (first_span or second_span)
 
     def end_of(ctx: EvalContext | None, start: int | None, end: Any, is_span: bool) -> int | None:
         if not is_span or start is None or end is None:
             return None if is_span else end
-        if type_oid == 1083:
+        if type_name == "time":
             return clock.add_interval(start, end)
-        if type_oid == 1114 or ctx is None:
+        if type_name == "timestamp" or ctx is None:
             return interval.add_to_timestamp(start, end)
         local = interval.add_to_timestamp(calendar.to_zone(start, ctx.zone), end)
         return calendar.from_zone(local, ctx.zone)

@@ -8,9 +8,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.typedef import CastRow, TypeDefinition
 
-MONEY: Final = 790
 _LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)
 
 
@@ -20,22 +18,20 @@ def _checked(cents: float) -> int:
     return round(cents)
 
 
-def _of_number(amount: Decimal | int) -> int:
+def of_number(amount: Decimal | int) -> int:
     return decimals.to_int(decimals.multiply(Decimal(amount), Decimal(100)), -(2**63), 2**63 - 1, "money")
 
 
-def _parse(text: str) -> int:
+def parse(text: str) -> int:
     found = _LITERAL.fullmatch(text)
     if found is None:
         raise sql_error("22P02", f'invalid input syntax for type money: "{text}"')
     sign = "-" if "-" in text or "(" in text else ""
-    return _of_number(decimals.parse_numeric(f"{sign}0{found[1].replace(',', '')}"))
+    return of_number(decimals.parse_numeric(f"{sign}0{found[1].replace(',', '')}"))
 
 
-def _decode(data: bytes) -> int:
-    if len(data) != 8:
-        raise sql_error("22P03", "incorrect binary data format for type money")
-    return int.from_bytes(data, signed=True)
+def show(cents: int) -> str:
+    return f"{'-' * (cents < 0)}${abs(cents) // 100:,}.{abs(cents) % 100:02d}"
 
 
 def add(a: int, b: int) -> int:
@@ -60,21 +56,3 @@ def divide(cents: int, by: float) -> int:
     """Division by an integer truncates, and division by a float rounds."""
     exact = ratio(cents, by)
     return _checked(exact if isinstance(by, float) else (-1 if exact < 0 else 1) * (abs(cents) // abs(by)))
-
-
-TYPE: Final = TypeDefinition(
-    oid=MONEY,
-    array=791,
-    name="money",
-    kind="int",
-    length=8,
-    category="N",
-    parse=lambda text, ctx: _parse(text),
-    format=lambda cents: f"{'-' * (cents < 0)}${abs(cents) // 100:,}.{abs(cents) % 100:02d}",
-    encode=lambda cents: cents.to_bytes(8, signed=True),
-    decode=_decode,
-    casts=(
-        *(CastRow(source, MONEY, "assignment", _of_number) for source in (20, 23, 1700)),
-        CastRow(MONEY, 1700, "assignment", lambda cents: Decimal(f"{cents}e-2")),
-    ),
-)

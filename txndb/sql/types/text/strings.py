@@ -10,7 +10,7 @@ from typing import Any, Final, NoReturn
 from txndb.errors import sql_error
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.context import DEFAULT_CONTEXT
-from txndb.sql.types.textio import parse_bytea, parse_hex
+from txndb.sql.types.representations import parse_bytea, parse_hex
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 INT4_MAX: Final = 2**31 - 1

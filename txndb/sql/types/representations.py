@@ -1,0 +1,548 @@
+"""How the values of each scalar type are held, read, written and ordered.
+
+The text and binary forms, and their errors, are those of PostgreSQL's input, output, receive and send functions.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Callable
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final, NamedTuple, NoReturn
+
+from txndb.errors import sql_error
+from txndb.sql.types import bits, macaddr, network
+from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
+from txndb.sql.types.datetime import calendar, clock, interval
+from txndb.sql.types.datetime import parse as dateparse
+from txndb.sql.types.datetime.interval import Interval
+from txndb.sql.types.json import pathtext as jsonpath
+from txndb.sql.types.json import text as jsontext
+from txndb.sql.types.lettercase import lower
+from txndb.sql.types.numeric import decimals, money
+from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
+from txndb.sql.types.search import queries, vectors, words
+from txndb.sql.types.whitespace import BLANKS
+
+Parser = Callable[[str, EvalContext], Any]
+Formatter = Callable[[Any], str]
+Encoder = Callable[[Any], bytes]
+Decoder = Callable[[bytes], Any]
+NAME_BYTES_MAX: Final = 63
+
+
+class Representation(NamedTuple):
+    """The values of a type. Where a function is None, `textio` and `binio` derive it from the type's category."""
+
+    kind: str
+    """The Python representation, by which keys and rows are encoded (`SqlType.kind`)."""
+    length: int = -1
+    parse: Parser | None = None
+    format: Formatter | None = None
+    encode: Encoder | None = None
+    decode: Decoder | None = None
+    order: Callable[[Any], Any] | None = None
+    """The key by which values are ordered, grouped and hashed; None means the value itself."""
+    key: tuple[str, Callable[[Any], Any]] | None = None
+    """The kind and conversion for encoding values in keys; None means the value itself."""
+
+
+# The quantifiers are possessive: a text of a million digits that ends badly is refused in one pass, not in as many.
+_INTEGER: Final = re.compile(r"\s*+([+-]?)(?=[0-9])0*+([0-9]*+)\s*+\Z", re.ASCII)
+_FLOAT: Final = re.compile(
+    r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
+)
+_FLOAT_SPECIAL: Final = {
+    **dict.fromkeys(("nan", "+nan", "-nan"), float("nan")),
+    "inf": float("inf"),
+    "+inf": float("inf"),
+    "infinity": float("inf"),
+    "+infinity": float("inf"),
+    "-inf": float("-inf"),
+    "-infinity": float("-inf"),
+}
+_FLOAT4_MAX: Final = 3.4028235677973366e38
+_FLOAT4_TINY: Final = 7.006492321624086e-46
+_UUID: Final = re.compile(
+    r"\{?([0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4})\}?\Z",
+    re.ASCII | re.IGNORECASE,
+)
+_BOOL_TEXTS: Final = {"t": True, "f": False, "true": True, "false": False}
+_BOOL_WORDS: Final = (
+    ("true", True),
+    ("false", False),
+    ("yes", True),
+    ("no", False),
+    ("on", True),
+    ("off", False),
+)
+
+
+def invalid_syntax(type_name: str, text: str) -> NoReturn:
+    """22P02, the error of most input functions."""
+    raise sql_error("22P02", f'invalid input syntax for type {type_name}: "{text}"')
+
+
+def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
+    """With `wraps` the type is unsigned, and also reads the signed number of the same bits."""
+    low, high = -(2 ** (bits - 1)), 2 ** (bits - 1 + wraps) - 1
+    safe = len(str(high))
+
+    def parse(text: str, ctx: EvalContext) -> int:
+        if len(text) < safe and text.isdigit() and text.isascii():
+            return int(text)
+        match = _INTEGER.match(text)
+        if match is None:
+            invalid_syntax(name, text)
+        # Twenty digits are already too many for an int64; int() itself refuses thousands of them.
+        value = int(f"{match[1]}{match[2] or 0}") if len(match[2]) <= 20 else high + 1
+        if not low <= value <= high:
+            raise sql_error("22003", f'value "{text}" is out of range for type {name}')
+        return value + 2**32 if wraps and value < 0 else value
+
+    return parse
+
+
+def parse_bool(text: str, ctx: EvalContext) -> bool:
+    """A unique prefix of true, false, yes, no, on, off; or 1, 0."""
+    if text in _BOOL_TEXTS:
+        return _BOOL_TEXTS[text]
+    word = text.strip(BLANKS).lower()
+    if word in ("1", "0"):
+        return word == "1"
+    if word and word != "o":
+        for name, value in _BOOL_WORDS:
+            if name.startswith(word):
+                return value
+    invalid_syntax("boolean", text)
+
+
+def parse_float(text: str, ctx: EvalContext) -> float:
+    """FLOAT8; 22003 where the value over- or underflows."""
+    if _FLOAT.match(text) is None:
+        special = _FLOAT_SPECIAL.get(text.strip(BLANKS).lower())
+        if special is None:
+            invalid_syntax("double precision", text)
+        return special
+    value = float(text)
+    if value in (float("inf"), float("-inf")) or (value == 0 and _has_nonzero_digit(text)):
+        raise sql_error("22003", f'"{text.strip()}" is out of range for type double precision')
+    return value
+
+
+def _has_nonzero_digit(text: str) -> bool:
+    return re.search("[1-9]", re.split("[eE]", text)[0]) is not None
+
+
+def parse_float4(text: str, ctx: EvalContext) -> float:
+    """FLOAT4, rounded to single precision."""
+    if _FLOAT.match(text) is None:
+        special = _FLOAT_SPECIAL.get(text.strip(BLANKS).lower())
+        if special is None:
+            invalid_syntax("real", text)
+        return special
+    value = float(text)
+    if abs(value) >= _FLOAT4_MAX or (abs(value) <= _FLOAT4_TINY and _has_nonzero_digit(text)):
+        raise sql_error("22003", f'"{text.strip()}" is out of range for type real')
+    return to_single(value)
+
+
+def to_single(value: float) -> float:
+    """The nearest single-precision value; 22003 on overflow, and where nothing is left of a value."""
+    try:
+        result = float(struct.unpack("!f", struct.pack("!f", value))[0])
+    except OverflowError:
+        raise sql_error("22003", "value out of range: overflow") from None
+    if result == 0 and value != 0:
+        raise sql_error("22003", "value out of range: underflow")
+    return result
+
+
+def parse_text_value(text: str, ctx: EvalContext) -> str:
+    """Validate a value of a text type, which may hold any character except NUL."""
+    if "\0" in text:
+        raise sql_error("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+    return text
+
+
+def parse_name(text: str, ctx: EvalContext) -> str:
+    """NAME: cut to 63 bytes at a character."""
+    if len(text) * 4 <= NAME_BYTES_MAX:
+        return text
+    return text.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
+
+
+def parse_char_internal(text: str, ctx: EvalContext) -> str:
+    if re.fullmatch(r"\\[01][0-7]{2}", text):
+        return chr(int(text[1:], 8)).strip("\0")
+    return text[:1]
+
+
+def parse_bytea(text: str, ctx: EvalContext) -> bytes:
+    """Hex (`\\x…`) or escape format."""
+    if text.startswith("\\x"):
+        return parse_hex(text[2:])
+    if "\\" not in text:
+        return text.encode()
+    out, data, at = bytearray(), text.encode(), 0
+    while at < len(data):
+        if data[at] != 0x5C:
+            out.append(data[at])
+            at += 1
+        elif data[at + 1 : at + 2] == b"\\":
+            out.append(0x5C)
+            at += 2
+        elif re.match(rb"[0-3][0-7][0-7]", data[at + 1 : at + 4]):
+            out.append(int(data[at + 1 : at + 4], 8))
+            at += 4
+        else:
+            raise sql_error("22P02", "invalid input syntax for type bytea")
+    return bytes(out)
+
+
+def parse_hex(digits: str) -> bytes:
+    """Hexadecimal digits, white space between pairs allowed; 22023 otherwise."""
+    try:
+        return bytes.fromhex(digits)
+    except ValueError:
+        for character in digits:
+            if character not in "0123456789abcdefABCDEF \n\t\r":
+                raise sql_error("22023", f'invalid hexadecimal digit: "{character}"') from None
+        raise sql_error("22023", "invalid hexadecimal data: odd number of digits") from None
+
+
+def parse_uuid(text: str, ctx: EvalContext) -> bytes:
+    """Any of PostgreSQL's groupings, with or without braces."""
+    match = _UUID.match(text)
+    if match is None or text.startswith("{") != text.endswith("}"):
+        invalid_syntax("uuid", text)
+    return bytes.fromhex(match[1].replace("-", ""))
+
+
+def format_float(value: float) -> str:
+    """The shortest text that reads back the same (extra_float_digits 1), with PostgreSQL's choice of exponent form."""
+    text = repr(value)
+    if "n" in text:
+        return "NaN" if value != value else ("Infinity" if value > 0 else "-Infinity")
+    if 1e15 <= abs(value) < 1e16:  # Python goes over to exponents one power of ten later
+        digits = text.lstrip("-").replace(".", "").rstrip("0")
+        return f"{'-' if value < 0 else ''}{digits[0]}{'.' if digits[1:] else ''}{digits[1:]}e+15"
+    return text.removesuffix(".0")
+
+
+def format_float4(value: float) -> str:
+    """As `format_float` at single precision."""
+    if value != value or value in (float("inf"), float("-inf")) or value == 0:
+        return format_float(value)
+    texts = (f"{value:.{digits}e}" for digits in range(9))
+    text = next(t for t in texts if abs(float(t)) < _FLOAT4_MAX and to_single(float(t)) == value)
+    mantissa, _, exponent_text = text.partition("e")
+    exponent = int(exponent_text)
+    if exponent < -4 or exponent >= 6:
+        mantissa = mantissa.rstrip("0").rstrip(".") if "." in mantissa else mantissa
+        return f"{mantissa}e{'-' if exponent < 0 else '+'}{abs(exponent):02d}"
+    plain = f"{float(text):.{max(0, 8 - exponent)}f}" if exponent < 8 else f"{float(text):.0f}"
+    return plain.rstrip("0").rstrip(".") if "." in plain else plain
+
+
+def format_bool(value: bool) -> str:
+    return "t" if value else "f"
+
+
+def format_bytea(value: bytes) -> str:
+    return "\\x" + value.hex()
+
+
+def format_uuid(value: bytes) -> str:
+    digits = value.hex()
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+
+def format_identity(value: str) -> str:
+    return value
+
+
+def decode_text(data: bytes) -> str:
+    """Bytes as a value of type text; 22021 if they are not UTF-8 or hold a zero byte."""
+    text = decode_utf8(data)
+    return text if b"\0" not in data else str(parse_text_value(text, DEFAULT_CONTEXT))
+
+
+def decode_utf8(data: bytes) -> str:
+    """The text of client bytes; 22021 names the first bytes that are not UTF-8."""
+    try:
+        return str(data, "utf-8")
+    except UnicodeDecodeError as error:
+        bad = " ".join(f"0x{byte:02x}" for byte in data[error.start : max(error.end, error.start + 1)])
+        raise sql_error("22021", f'invalid byte sequence for encoding "UTF8": {bad}') from None
+
+
+_INT2: Final = struct.Struct("!h")
+_INT4: Final = struct.Struct("!i")
+_UINT4: Final = struct.Struct("!I")
+_INT8: Final = struct.Struct("!q")
+_FLOAT4: Final = struct.Struct("!f")
+_FLOAT8: Final = struct.Struct("!d")
+_INTERVAL: Final = struct.Struct("!qii")
+_NUMERIC_HEADER: Final = struct.Struct("!HhHH")
+_NUMERIC_POSITIVE: Final = 0x0000
+_NUMERIC_NEGATIVE: Final = 0x4000
+_NUMERIC_NAN: Final = 0xC000
+_NUMERIC_INFINITY: Final = 0xD000
+_NUMERIC_MINUS_INFINITY: Final = 0xF000
+_NUMERIC_SPECIAL: Final = {
+    _NUMERIC_NAN: NAN,
+    _NUMERIC_INFINITY: INFINITY,
+    _NUMERIC_MINUS_INFINITY: -INFINITY,
+}
+_WEIGHT_MAX: Final = DIGITS_BEFORE_POINT_MAX // 4 - 1
+
+
+def bad_binary(type_name: str) -> NoReturn:
+    raise sql_error("22P03", f"incorrect binary data format for type {type_name}")
+
+
+def encode_numeric(value: Decimal) -> bytes:
+    """Base-10000 digits with a weight, a sign and the display scale."""
+    if not value.is_finite():
+        if value.is_nan():
+            return _NUMERIC_HEADER.pack(0, 0, _NUMERIC_NAN, 0)
+        sign_word = _NUMERIC_INFINITY if value > 0 else _NUMERIC_MINUS_INFINITY
+        return _NUMERIC_HEADER.pack(0, 0, sign_word, 0x20)  # as PostgreSQL sends it
+    text = decimals.format_numeric(value)
+    sign = text[0] == "-"
+    whole, _, fraction = text[sign:].partition(".")
+    scale = len(fraction)
+    if not value:
+        return _NUMERIC_HEADER.pack(0, 0, _NUMERIC_POSITIVE, scale)
+    weight = (len(whole) + 3) // 4 - 1
+    digits = whole.rjust(4 * (weight + 1), "0") + fraction
+    digits += "0" * (-len(digits) % 4)
+    groups = [int(digits[at : at + 4]) for at in range(0, len(digits), 4)]
+    while not groups[-1]:
+        groups.pop()
+    first = 0
+    while not groups[first]:
+        first += 1
+    if first:
+        groups, weight = groups[first:], weight - first
+    flag = _NUMERIC_NEGATIVE if sign else _NUMERIC_POSITIVE
+    return struct.pack(f"!HhHH{len(groups)}H", len(groups), weight, flag, scale, *groups)
+
+
+def _joined(groups: tuple[int, ...]) -> int:
+    """Combine base-10000 digits into one number by halves, because adding them one by one is quadratic."""
+    if len(groups) > 64:
+        middle = len(groups) // 2
+        factor: int = 10_000 ** (len(groups) - middle)
+        return _joined(groups[:middle]) * factor + _joined(groups[middle:])
+    digits = 0
+    for group in groups:
+        digits = digits * 10_000 + group
+    return digits
+
+
+def decode_numeric(data: bytes) -> Decimal:
+    """The inverse of `encode_numeric`; digits beyond the display scale are cut, as PostgreSQL does."""
+    if len(data) < 8:
+        bad_binary("numeric")
+    count, weight, sign, scale = _NUMERIC_HEADER.unpack_from(data)
+    if sign in _NUMERIC_SPECIAL:
+        return _NUMERIC_SPECIAL[sign]
+    if sign not in (_NUMERIC_POSITIVE, _NUMERIC_NEGATIVE):
+        raise sql_error("22P03", 'invalid sign in external "numeric" value')
+    if scale > SCALE_MAX:
+        raise sql_error("22P03", 'invalid scale in external "numeric" value')
+    if len(data) != 8 + 2 * count:
+        bad_binary("numeric")
+    groups = struct.unpack_from(f"!{count}H", data, 8)
+    if groups and max(groups) > 9999:
+        raise sql_error("22P03", 'invalid digit in external "numeric" value')
+    digits = _joined(groups)
+    if weight > _WEIGHT_MAX:
+        raise sql_error("22003", "value overflows numeric format")
+    missing = scale + 4 * (weight - count + 1)
+    digits = digits * 10**missing if missing >= 0 else digits // 10**-missing
+    return from_digits(-digits if sign == _NUMERIC_NEGATIVE else digits, scale)
+
+
+def struct_decoder(packer: struct.Struct, name: str) -> Decoder:
+    unpack, size = packer.unpack, packer.size
+
+    def decode(data: bytes) -> Any:
+        if len(data) != size:
+            bad_binary(name)
+        return unpack(data)[0]
+
+    return decode
+
+
+def _decode_date(data: bytes) -> int:
+    if len(data) != 4:
+        bad_binary("date")
+    days: int = _INT4.unpack(data)[0]
+    if calendar.DATE_MIN <= days < calendar.DATE_END or calendar.is_infinite_date(days):
+        return days
+    calendar.out_of_range("date")
+
+
+def _timestamp_decoder(with_zone: str) -> Decoder:
+    low, end = calendar.TIMESTAMP_MIN, calendar.TIMESTAMP_END
+
+    def decode(data: bytes) -> int:
+        if len(data) != 8:
+            bad_binary(f"timestamp {with_zone} time zone")
+        stamp_us: int = _INT8.unpack(data)[0]
+        if low <= stamp_us < end or calendar.is_infinite(stamp_us):
+            return stamp_us
+        calendar.out_of_range()
+
+    return decode
+
+
+def _encode_interval(value: Interval) -> bytes:
+    return _INTERVAL.pack(value.microseconds, value.days, value.months)
+
+
+def _decode_interval(data: bytes) -> Interval:
+    if len(data) != _INTERVAL.size:
+        bad_binary("interval")
+    micros, days, months = _INTERVAL.unpack(data)
+    return Interval(months, days, micros)
+
+
+def _decode_bool(data: bytes) -> bool:
+    if len(data) != 1:
+        bad_binary("boolean")
+    return data != b"\0"
+
+
+def _decode_uuid(data: bytes) -> bytes:
+    if len(data) != 16:
+        bad_binary("uuid")
+    return bytes(data)
+
+
+def strip_blanks(value: str) -> str:
+    """CHAR(n) to text drops the padding."""
+    return value.rstrip(" ")
+
+
+def _decode_char(data: bytes) -> str:
+    return "" if data == b"\0" else parse_char_internal(decode_utf8(data), DEFAULT_CONTEXT)
+
+
+def _decode_jsonb(data: bytes) -> str:
+    if data[:1] != b"\1":
+        raise sql_error("XX000", f"unsupported jsonb version number {data[0] if data else 0}")
+    return jsontext.canonical(decode_utf8(data[1:]))
+
+
+def _versioned(value: str) -> bytes:
+    return b"\1" + value.encode()
+
+
+def _plain(parse: Callable[[str], Any]) -> Parser:
+    """Adapt an input function that does not depend on the session."""
+    return lambda text, ctx: parse(text)
+
+
+def _integer(name: str, packer: struct.Struct) -> Representation:
+    parse = _int_parser(name, 8 * packer.size, wraps=packer is _UINT4)
+    return Representation("int", packer.size, parse, str, packer.pack, struct_decoder(packer, name))
+
+
+def _address(*, cidr: bool) -> Representation:
+    parse, key = _plain(network.parse_cidr if cidr else network.parse_inet), network.order_key
+    return _string(parse, None, network.encoder(cidr=cidr), network.decoder(cidr=cidr), key, ("str", key))
+
+
+def _hardware_address(size: int, parse: Callable[[str], bytes], decode: Decoder) -> Representation:
+    return Representation("bytes", size, _plain(parse), lambda value: value.hex(":"), bytes, decode)
+
+
+_string: Final = partial(Representation, "str", -1)
+BOOL: Final = Representation(
+    "bool", 1, parse_bool, format_bool, {True: b"\1", False: b"\0"}.__getitem__, _decode_bool
+)
+BYTEA: Final = Representation("bytes", -1, parse_bytea, format_bytea, bytes, bytes)
+UUID: Final = Representation("uuid", 16, parse_uuid, format_uuid, bytes, _decode_uuid)
+VOID: Final = Representation("void", 4, lambda text, ctx: "", lambda value: "", lambda value: b"")
+
+INT2: Final = _integer("smallint", _INT2)
+INT4: Final = _integer("integer", _INT4)
+INT8: Final = _integer("bigint", _INT8)
+OID: Final = _integer("oid", _UINT4)
+XID: Final = _integer("xid", _UINT4)
+REGCONFIG: Final = Representation(
+    "int", 4, _plain(words.configuration), lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-"))
+)
+FLOAT4: Final = Representation(
+    "float", 4, parse_float4, format_float4, _FLOAT4.pack, struct_decoder(_FLOAT4, "real")
+)
+FLOAT8: Final = Representation(
+    "float", 8, parse_float, format_float, _FLOAT8.pack, struct_decoder(_FLOAT8, "double precision")
+)
+NUMERIC: Final = Representation(
+    "decimal", -1, _plain(decimals.parse_numeric), decimals.format_numeric, encode_numeric, decode_numeric
+)
+MONEY: Final = Representation(
+    "int", 8, _plain(money.parse), money.show, _INT8.pack, struct_decoder(_INT8, "money")
+)
+
+TEXT: Final = _string(parse_text_value)
+BPCHAR: Final = TEXT._replace(order=strip_blanks, key=("str", strip_blanks))
+CITEXT: Final = TEXT._replace(order=lower, key=("str", lower))
+NAME: Final = Representation("str", 64, parse_name)
+CHAR: Final = Representation(
+    "str", 1, parse_char_internal, None, lambda value: value.encode() or b"\0", _decode_char
+)
+BITS: Final = _string(_plain(bits.parse), None, bits.encode, bits.decode)
+
+DATE: Final = Representation("int", 4, dateparse.parse_date, calendar.format_date, _INT4.pack, _decode_date)
+TIME: Final = Representation(
+    "int", 8, clock.parse_time, calendar.format_time, clock.encode_time, clock.decode_time
+)
+TIMETZ: Final = Representation(
+    "int", 12, clock.parse_timetz, clock.format_timetz, clock.encode_timetz, clock.decode_timetz
+)
+TIMESTAMP: Final = Representation(
+    "int", 8, dateparse.parse_timestamp, calendar.format_timestamp, _INT8.pack, _timestamp_decoder("without")
+)
+TIMESTAMPTZ: Final = Representation(
+    "int", 8, dateparse.parse_timestamptz, None, _INT8.pack, _timestamp_decoder("with")
+)
+INTERVAL: Final = Representation(
+    "interval",
+    16,
+    _plain(interval.parse_interval),
+    interval.format_interval,
+    _encode_interval,
+    _decode_interval,
+)._replace(order=interval.sort_key, key=("uuid", interval.key_form))
+
+JSON: Final = _string(_plain(jsontext.check), decode=lambda data: jsontext.check(decode_utf8(data)))
+JSONB: Final = _string(
+    _plain(jsontext.canonical),
+    None,
+    _versioned,
+    _decode_jsonb,
+    jsontext.order_key,
+    ("bytes", jsontext.key_form),
+)
+JSONPATH: Final = _string(
+    _plain(jsonpath.canonical), None, _versioned, lambda data: jsonpath.canonical(decode_utf8(data[1:]))
+)
+TSVECTOR: Final = _string(
+    lambda text, ctx: vectors.canonical(parse_text_value(text, ctx)), None, vectors.encode, vectors.decode
+)._replace(order=vectors.order_key, key=("bytes", vectors.order_key))
+TSQUERY: Final = _string(
+    lambda text, ctx: queries.make(queries.parse(parse_text_value(text, ctx))), queries.show, queries.encode
+)._replace(decode=queries.decode, order=queries.order_key, key=("bytes", queries.order_key))
+
+INET: Final = _address(cidr=False)
+CIDR: Final = _address(cidr=True)
+MACADDR: Final = _hardware_address(6, macaddr.parse, macaddr.decode)
+MACADDR8: Final = _hardware_address(8, macaddr.parse_long, macaddr.decode_long)
