@@ -59,3 +59,5 @@ class Since:
     """A database records that its schema `public` is dropped."""
     EXTENSION_OBJECTS: Final = 5
     """An extension has a descriptor, with its schema, version, owner and comment."""
+    RECORDED_OPTIONS: Final = 5
+    """Descriptors record options such as storage parameters, and a database's limits on connections."""

@@ -110,8 +110,8 @@ class FakeSession:
         self._prepared: dict[str, Prepared] = {}
         self._portals: dict[str, Portal] = {}
 
-    def attach(self, client, on_end) -> None:
-        self.client = client
+    def attach(self, connection, on_end) -> None:
+        self.client = connection.client
 
     def enable_streaming(self) -> None:
         pass

@@ -212,3 +212,15 @@ def test_certificates_and_rules_change_under_a_running_node(secured):
         assert who(secured.url(host="new.invalid", hostaddr="127.0.0.1", channel_binding="require")) == "ann"
         assert who(secured.url("postgres", "")) == "postgres"
         assert before.execute("SELECT 1").fetchall() == [(1,)]
+
+
+def test_pg_stat_ssl_describes_the_connection(secured):
+    query = """SELECT ssl, version, bits >= 128, client_dn, client_serial > 0
+        FROM pg_stat_ssl WHERE pid = pg_backend_pid()"""
+    for given, expected in (
+        ({"ssl_max_protocol_version": "TLSv1.2"}, (True, "TLSv1.2", True, None, None)),
+        ({"user": "carol", "cert": "carol"}, (True, "TLSv1.3", True, "/CN=carol", True)),
+        ({"user": "trusted", "sslmode": "disable"}, (False, None, None, None, None)),
+    ):
+        with psycopg.connect(secured.url(**given)) as conn:
+            assert conn.execute(query).fetchall() == [expected]

@@ -8,7 +8,7 @@ from contextlib import suppress
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.concurrent_index import ddl_context
@@ -43,6 +43,7 @@ async def open_session(
     info = SessionInfo(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
+    info.node_started_us, info.wall_us = services.started_us, services.wall_us
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, found, options or {})
@@ -62,12 +63,18 @@ async def open_session(
 
 
 def _check_admission(services: SqlServices, may: AclChecker, role: RoleDesc, database: DatabaseDesc) -> None:
+    options = recorded(database)
+    if not options.get("datallowconn", True):
+        raise sql_error("55000", f'database "{database.name}" is not currently accepting connections')
     if not may.has(database, CONNECT):
         detail = "User does not have CONNECT privilege."
         raise sql_error("42501", f'permission denied for database "{database.name}"', detail=detail)
     limited = role.connection_limit >= 0 and not role.superuser
     if limited and sum(one.role_id == role.id for one in services.sessions.here) >= role.connection_limit:
         raise sql_error("53300", f'too many connections for role "{role.name}"')
+    limit = -1 if role.superuser else options.get("datconnlimit", -1)
+    if limit >= 0 and sum(one.database_id == database.id for one in services.sessions.states()) >= limit:
+        raise sql_error("53300", f'too many connections for database "{database.name}"')
 
 
 def _apply_defaults(

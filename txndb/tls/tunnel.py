@@ -12,6 +12,14 @@ POSTGRESQL: Final = "postgresql"
 """The name of PostgreSQL's protocol in ALPN."""
 NODE_NAME: Final = "txndb-node"
 """The DNS name that makes a certificate a node's."""
+_SHORT_NAMES: Final = {
+    "commonName": "CN",
+    "countryName": "C",
+    "localityName": "L",
+    "organizationName": "O",
+    "organizationalUnitName": "OU",
+    "stateOrProvinceName": "ST",
+}
 _RECORD_BYTES: Final = 16384
 
 
@@ -68,6 +76,25 @@ class Tunnel:
             return None
         names = [value for part in shown["subject"] for kind, value in part if kind == "commonName"]
         return names[0] if len(names) == 1 else ""
+
+    def describe(self) -> dict[str, str | int | bool | None]:
+        """Return the protocol version, the cipher and the peer's certificate, as the columns of pg_stat_ssl."""
+        cipher, _, bits = self.session.cipher() or (None, None, None)
+        found = {"ssl": True, "version": self.session.version(), "cipher": cipher, "bits": bits}
+        shown: Any = self.session.getpeercert()
+        if not shown:
+            return found
+        client, issuer = (
+            "".join(
+                f"/{_SHORT_NAMES.get(kind, kind)}={value}" for part in shown[name] for kind, value in part
+            )
+            for name in ("subject", "issuer")
+        )
+        return found | {
+            "client_dn": client,
+            "issuer_dn": issuer,
+            "client_serial": str(int(shown["serialNumber"], 16)),
+        }
 
     def peer_is_node(self) -> bool:
         shown: Any = self.session.getpeercert() or {}

@@ -122,6 +122,8 @@ class Txn(ReadView, Protocol):
     """The number of its unanswered lock request, or 0 if there is none."""
     newest_locked: Timestamp
     """The newest version that `get` and `claim` have found."""
+    writes: dict[bytes, bytes | None]
+    """The write buffer, in which None deletes a key. Only `put` and `delete` may change it."""
 
     @property
     def attempt(self) -> bytes:

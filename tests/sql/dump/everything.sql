@@ -173,3 +173,15 @@ CREATE POLICY "not late" ON bookings AS RESTRICTIVE FOR DELETE USING ((SELECT la
 COMMENT ON POLICY known ON bookings IS 'by room';
 ALTER DEFAULT PRIVILEGES FOR ROLE keeper IN SCHEMA "Other side" GRANT SELECT ON TABLES TO PUBLIC;
 ALTER DEFAULT PRIVILEGES FOR ROLE keeper REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
+CREATE DOMAIN sorted AS text COLLATE "POSIX";
+CREATE TYPE labeled AS (label text COLLATE "C", other sorted);
+CREATE UNLOGGED TABLE scratch (
+    id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY WITH (fillfactor = 60), n serial, code text COLLATE "C" NOT NULL,
+    word sorted, tags text[] COLLATE "POSIX", EXCLUDE (n WITH =) WITH (fillfactor = 55)
+) WITH (fillfactor = 70, autovacuum_enabled = off);
+CREATE UNIQUE INDEX by_code ON scratch (code) WITH (deduplicate_items = off);
+CREATE INDEX by_prefix ON scratch (code COLLATE "POSIX" text_pattern_ops);
+ALTER TABLE scratch REPLICA IDENTITY USING INDEX by_code, CLUSTER ON scratch_pkey, ALTER code SET STATISTICS 50,
+    ALTER code SET STORAGE EXTERNAL, ALTER tags SET COMPRESSION pglz, ALTER n SET (n_distinct = -1);
+ALTER TABLE vehicles REPLICA IDENTITY FULL;
+CREATE MATERIALIZED VIEW scratched WITH (fillfactor = 80) AS SELECT n FROM scratch;

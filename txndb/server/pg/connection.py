@@ -112,7 +112,6 @@ class PgConnection:
         self._portals: dict[str, tuple[_Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
-        self._peer: Any = None
         self._terminated = False
         self.process_id = 0
         self.secret = 0
@@ -126,7 +125,6 @@ class PgConnection:
             self.stream.gone = True  # nothing is read from it
             return
         tune_socket(transport.get_extra_info("socket"))
-        self._peer = transport.get_extra_info("peername")
         loop = asyncio.get_running_loop()
         self._startup_timer = loop.call_later(self._limits.startup_us / 1e6, self._on_startup_timeout)
         task = loop.create_task(self._serve(self._server.handshake(self.stream, transport)))
@@ -267,9 +265,11 @@ class PgConnection:
         if message.minor > 0 or unknown:
             self._out.append(backend.negotiate_protocol_version(0, unknown))
         async with handshake.authenticate(user, database):
-            await self._open_session(user, database, options)
+            await self._open_session(user, database, options, handshake)
 
-    async def _open_session(self, user: str, database: str, options: dict[str, str]) -> None:
+    async def _open_session(
+        self, user: str, database: str, options: dict[str, str], handshake: Handshake
+    ) -> None:
         server = self._server
         if server.draining:
             raise sql_error("57P03", "the database system is shutting down")
@@ -281,7 +281,7 @@ class PgConnection:
         self._session = await made if inspect.isawaitable(made) else made
         self._session.process_id = self.process_id
         self._session.inbox.on_arrival = self.stream.wake
-        self._session.attach(self._peer[:2] if isinstance(self._peer, tuple) else None, self._terminate)
+        self._session.attach(handshake.connection(), self._terminate)
         self._session.enable_streaming()
         self.stream.trust_client()
         self._reported = dict(self._session.parameters)

@@ -17,6 +17,7 @@ from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.rules import Client
 from txndb.server.access.scram import Exchange
 from txndb.server.pg.stream import GoneError, PgStream
+from txndb.sql.catalog.activity import Connection
 from txndb.tls.tunnel import POSTGRESQL, Tunnel
 
 if TYPE_CHECKING:
@@ -73,6 +74,16 @@ class Handshake:
             if granted:
                 self._encrypt()
         return message
+
+    def connection(self) -> Connection:
+        """Describe the connection for the session, once the handshake is complete."""
+        ends = (self._transport.get_extra_info(name) for name in ("peername", "sockname"))
+        client, server = (end[:2] if isinstance(end, tuple) else None for end in ends)
+        return (
+            Connection(client, server, self._tunnel.describe())
+            if self._tunnel
+            else Connection(client, server)
+        )
 
     def _encrypt(self, check_peer: Callable[[Tunnel], str] = lambda _: "") -> TlsLayer:
         assert self._certificates is not None

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -43,6 +43,7 @@ from txndb.sql.binder.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.user_aggregates import as_aggregate
 from txndb.sql.binder.windows import Windows, bind_call, is_window_function
 from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.descriptors import COLLATIONS
 from txndb.sql.functions.arrays import accumulated
 from txndb.sql.functions.registry import ORDERED_SETS
 from txndb.sql.parse import ast
@@ -88,8 +89,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import group_key
 
-COLLATIONS: Final = ("default", "C", "POSIX", "ucs_basic", "C.UTF-8")
-"""The names of the only supported collation."""
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 
 

@@ -34,6 +34,15 @@ class CopyProgress(msgspec.Struct):
     parts_done: int = 0
 
 
+class Connection(msgspec.Struct, frozen=True):
+    """A session's network connection. Only a TCP connection has addresses."""
+
+    client: tuple[str, int] | None = None
+    server: tuple[str, int] | None = None
+    tls: dict[str, str | int | bool | None] = msgspec.field(default_factory=lambda: {"ssl": False})
+    """The session's columns of pg_stat_ssl."""
+
+
 class SessionState(msgspec.Struct, kw_only=True):
     """The activity of one session."""
 
@@ -52,6 +61,8 @@ class SessionState(msgspec.Struct, kw_only=True):
     wants: AdvisoryLock | None
     progress: IndexProgress | None
     copying: CopyProgress | None = None
+    tls: dict[str, str | int | bool | None] = {}
+    """As in `Connection`. A node of an older release does not report it."""
     role_id: int = ROOT_ROLE_ID
     transaction_us: int = 0
     attempt: bytes = b""

@@ -46,6 +46,25 @@ def rowid_name(taken: Iterable[str]) -> str:
     return next(name for n in count() if (name := f"{ROWID}_{n}" if n else ROWID) not in names)
 
 
+Recorded = tuple[tuple[str, str | int | bool | tuple[str | int, ...]], ...]
+"""An object's options (`ddl.options`). Each is the name of the column of pg_catalog that shows it, and its value."""
+
+
+def recorded(desc: Any, *prefixes: str) -> dict[str, Any]:
+    """Return a descriptor's options: all, or those whose names begin with one of `prefixes`."""
+    found = (item for item in desc.recorded if item[0].startswith(prefixes or ""))
+    return {name: list(value) if isinstance(value, tuple) else value for name, value in found}
+
+
+def copied(options: Recorded, *names: str) -> Recorded:
+    """Return those of an object's options that a copy of the object gets."""
+    return tuple(item for item in options if item[0] in names)
+
+
+def is_unlogged(desc: Any) -> bool:
+    return ("relpersistence", "u") in desc.recorded
+
+
 class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
     """The privileges that one role granted another, in PostgreSQL's letters. `options` have the grant option."""
 
@@ -113,10 +132,16 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     acl: Acl = ()
     virtual: bool = False
     """Whether the column is an expression of one index, which stores its values. A decoded row has None there."""
+    recorded: Recorded = ()
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
 """The index access methods and their oids in pg_am."""
+COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
+"""The collations and their oids. All of them compare by code point."""
+PATTERN_CLASSES: Final = {"text_pattern_ops": 4217, "varchar_pattern_ops": 4218, "bpchar_pattern_ops": 4219}
+INDEX_DEFINITION: Final = ("reloptions", "indcollation", "indclass")
+"""The recorded options that are part of an index's definition."""
 
 
 class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -154,6 +179,7 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a partitioned index, its original id. Such an index is valid when every partition has its child index."""
     parent_id: int = 0
     """For a partition's child index, the `stable_id` of the parent index."""
+    recorded: Recorded = ()
 
     @property
     def inputs(self) -> tuple[int, ...]:
@@ -329,6 +355,7 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     row_security: bool = False
     forces_row_security: bool = False
     """Whether row-level security policies also apply to the owner."""
+    recorded: Recorded = ()
 
     @property
     def stored_width(self) -> int:
@@ -344,6 +371,11 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     def named_indexes(self) -> tuple[IndexDesc, ...]:
         """Return the user-visible indexes, which exclude the primary index over a hidden row id."""
         return (self.primary, *self.indexes) if self.has_primary_key else self.indexes
+
+    def with_index(self, index: IndexDesc) -> TableDesc:
+        """Return the table with `index` in place of the index with the same id."""
+        primary, *others = (index if one.id == index.id else one for one in (self.primary, *self.indexes))
+        return msgspec.structs.replace(self, primary=primary, indexes=tuple(others))
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
         """The unique index over exactly these columns, which a foreign key to them needs."""
@@ -388,6 +420,7 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
     comment: str = ""
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
+    recorded: Recorded = ()
 
     @property
     def lowest(self) -> int:
@@ -457,6 +490,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     public_dropped: bool = False
     public_acl: Acl | None = None
     """These three describe the schema `public` in this database. All databases share its descriptor."""
+    recorded: Recorded = ()
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
@@ -558,6 +592,7 @@ class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
     next_position: int = 0
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
+    recorded: Recorded = ()
 
     @property
     def oid(self) -> int:

@@ -14,7 +14,7 @@ import msgspec
 
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
-from txndb.sql.catalog.activity import ClusterActivity, CopyProgress, IndexProgress
+from txndb.sql.catalog.activity import ClusterActivity, Connection, CopyProgress, IndexProgress
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, SequenceDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey
@@ -30,8 +30,8 @@ class SessionParameters(Protocol):
     def show(self, name: str) -> str:
         """The value as SHOW prints it; 42704 for an unknown one."""
 
-    def described(self) -> list[tuple[str, str, str, bool]]:
-        """List (name, value in its unit, default, whether it is fixed) for all parameters, sorted by name."""
+    def described(self, name: str) -> tuple[str, str]:
+        """Return a parameter's value and the value that RESET would give it, both in the base unit."""
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
         """Run SET [LOCAL], and return the new value."""
@@ -109,11 +109,15 @@ class SessionInfo(msgspec.Struct):
     database: str
     database_id: int
     search_path: tuple[str, ...] = ("public",)
-    settings: dict[str, str] = {}
     application_name: str = ""
     backend_pid: int = 0
     incarnation: int = 0
     """The incarnation of the session's node."""
+    node_started_us: int = 0
+    wall_us: Callable[[], int] = int
+    connection: Connection = msgspec.field(default_factory=Connection)
+    numbered: int = 0
+    """The number that txid_current() last returned."""
     temporary: str = ""
     """The session's temporary schema, once it has created one."""
     parameters: SessionParameters | None = None
@@ -252,7 +256,8 @@ class CatalogContext(msgspec.Struct, eq=False):
 
 _OF_SESSION: Final = words(
     """current_database current_setting set_config version pg_backend_pid pg_notify pg_trigger_depth txid_current
-    pg_current_xact_id pg_is_in_recovery follower_read_timestamp"""
+    pg_current_xact_id txid_current_if_assigned pg_current_xact_id_if_assigned pg_is_in_recovery
+    follower_read_timestamp"""
 )
 
 

@@ -96,7 +96,9 @@ async def alter(
     return Result("ALTER TABLE" if node.kind == "TABLE" else "ALTER INDEX")
 
 
-async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block | None) -> Result:
+async def vacuum(
+    session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Any, block: Block | None
+) -> Result:
     """VACUUM and ANALYZE."""
     vacuum = isinstance(node, ast.Vacuum)
     with reading(session.services, block) as used:

@@ -10,6 +10,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
@@ -21,7 +22,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import AUTHORIZATION, GUARDED, ROLE, display_name
+from txndb.sql.session.settings import AUTHORIZATION, GUARDED, ROLE, display_name, warn_if_misleading
 
 
 async def set_setting(
@@ -44,6 +45,7 @@ async def set_setting(
 async def _set(session: Session, block: Block | None, name: str, value: str | None, *, local: bool) -> None:
     async with session.context.looking(block) if name.lower() in GUARDED else nullcontext():
         session.context.settings.set_for(name, value, local=local)
+    warn_if_misleading(name, value, session.context.locks.warn)
 
 
 def _set_value(node: ast.SetParameter) -> str | None:
@@ -73,10 +75,11 @@ async def show_setting(
     session: Session, node: ast.ShowParameter, _s: Source, _p: Any, block: Block | None
 ) -> Result:
     """SHOW."""
+    parameters = FunctionParameters(session.transactions)
     if node.name == "all":
-        rows: list[tuple[Any, ...]] = [(n, v, "") for n, v in session.context.settings.all()]
+        rows: list[tuple[Any, ...]] = [(one.name, parameters.show(key), "") for key, one in SETTINGS.items()]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
-    value = FunctionParameters(session.transactions).show(node.name)
+    value = parameters.show(node.name)
     return Result("SHOW", text_columns(display_name(node.name)), [(value,)])
 
 
@@ -102,6 +105,7 @@ async def alter_settings(
         ]
         if name is not None and value is not None:
             session.context.settings.check(name, value)
+            warn_if_misleading(name, value, session.context.locks.warn)
             kept.append(Setting(name.lower(), value, role_id))
         c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
         used.set_catalog(c.catalog)

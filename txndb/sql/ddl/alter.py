@@ -9,15 +9,16 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression, recorded
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.ddl import columns, constraints
+from txndb.sql.ddl import alter_options, columns, constraints
 from txndb.sql.ddl.columns import column_of, refuse_nulls, with_column, with_free
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import add_sequence, check_name_free
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.index_columns import expression_name
 from txndb.sql.ddl.lookup import maybe_table, schema_id_of
+from txndb.sql.ddl.options import with_parameters
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion
 from txndb.sql.ddl.recursion.indexes import attach_index
@@ -35,12 +36,8 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     if node.kind == "INDEX" and isinstance(node.actions[0], ast.Attach):
         attach_index(c, node.table, node.actions[0])
         return "ALTER INDEX"
-    if node.kind == "INDEX" and isinstance(node.actions[0], ast.NoAction):
-        if c.catalog.index(c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)):
-            return "ALTER INDEX"
-    elif node.kind == "INDEX" or isinstance(node.actions[0], ast.RenameTable):
-        if _rename_index(c, node):
-            return f"ALTER {node.kind}"
+    if isinstance(node.actions[0], ast.RenameTable | ast.SetOptions) and _alter_index(c, node):
+        return f"ALTER {node.kind}"
     table = maybe_table(c.catalog, c.info, msgspec.structs.replace(node.table, pos=0))
     if table is None:
         if node.if_exists:
@@ -104,8 +101,8 @@ def _turn(action: ast.AlterAction) -> int:
     return 6
 
 
-def _rename_index(c: DdlContext, node: ast.AlterTable) -> bool:
-    """Rename an index, and return False if the name is a table's. ALTER INDEX and ALTER TABLE accept both."""
+def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
+    """Change an index's name or options. Return False if the name is a table's, which both statements accept."""
     here, name = c.info.database_id, node.table
     schema_id = schema_id_of(c.catalog, c.info, name)
     found = c.catalog.index(here, name.name, schema_id)
@@ -116,11 +113,16 @@ def _rename_index(c: DdlContext, node: ast.AlterTable) -> bool:
             raise sql_error("42P01", f'relation "{name}" does not exist')
         c.note(f'relation "{name.name}" does not exist, skipping')
         return True
-    (action,) = node.actions
-    assert isinstance(action, ast.RenameTable)
     table, index = found
-    check_name_free(c, table.schema_id, action.new, set())
-    c.apply([constraints.renamed_index(table, index, action.new)])
+    for action in node.actions:
+        if isinstance(action, ast.RenameTable):
+            check_name_free(c, table.schema_id, action.new, set())
+            index = replace(index, name=action.new)
+        elif isinstance(action, ast.SetOptions) and action.column is None and not table.strategy:
+            index = with_parameters(c, index, action)
+        else:
+            raise sql_error("42809", f'this action cannot be performed on index "{index.name}"')
+    c.apply([table.with_index(index)])
     return True
 
 
@@ -150,6 +152,8 @@ async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull)
         _refuse_identity(table, column)
         if table.has_primary_key and column.position in table.primary.columns:
             raise sql_error("42P16", f'column "{column.name}" is in a primary key')
+        if any(column.position in one.columns and recorded(one, "indisreplident") for one in table.indexes):
+            raise sql_error("42P16", f'column "{column.name}" is in index used as replica identity')
     elif not column.not_null:
         await refuse_nulls(c, table, column)
     return with_column(table, msgspec.structs.replace(column, not_null=action.not_null))
@@ -184,12 +188,6 @@ async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) ->
     return msgspec.structs.replace(table, row_security=action.on)
 
 
-async def _no_action(c: DdlContext, table: TableDesc, action: ast.NoAction) -> TableDesc:
-    if action.column is not None:
-        column_of(table, action.column)
-    return table
-
-
 _ACTIONS: dict[type, Action] = {
     ast.AddColumn: columns.add_column,
     ast.DropColumn: columns.drop_column,
@@ -204,7 +202,11 @@ _ACTIONS: dict[type, Action] = {
     ast.Attach: attach,
     ast.Detach: detach,
     ast.Inherit: inherit,
-    ast.NoAction: _no_action,
+    ast.SetOptions: alter_options.set_options,
+    ast.SetColumnProperty: alter_options.set_column_property,
+    ast.SetPersistence: alter_options.set_persistence,
+    ast.ClusterOn: alter_options.cluster_on,
+    ast.ReplicaIdentity: alter_options.replica_identity,
     RowSecurity: _row_security,
     EnableTrigger: enable_trigger,
     ast.SetDefault: _set_default,

@@ -16,7 +16,7 @@ from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.lookup import schema_id_of
 from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import AlterView, SetViewOptions
+from txndb.sql.parse.routinetree import AlterView
 
 _TRUTHS: Final = ("true", "false", "on", "off")
 _OPTIONS: Final = {
@@ -43,7 +43,7 @@ async def alter_view(c: DdlContext, node: AlterView) -> str:
     found, action = find_object(c, node.kind, node.name, if_exists=node.if_exists), node.action
     if isinstance(found, ViewDesc):
         c.apply([_altered(c, found, action)])
-    elif found is not None and not isinstance(action, SetViewOptions):
+    elif found is not None:
         await alter_table(c, ast.AlterTable(node.name, (action,)))
     return f"ALTER {node.kind}"
 
@@ -51,7 +51,7 @@ async def alter_view(c: DdlContext, node: AlterView) -> str:
 def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc:
     columns = {column.name: column for column in view.columns}
     match action:
-        case SetViewOptions():
+        case ast.SetOptions():
             kept = tuple(option for option in view.options if option[0] not in dict(action.options))
             view = replace(view, options=kept if action.reset else kept + action.options)
             check_view_options(c, view)
@@ -76,7 +76,7 @@ async def alter_relation(c: DdlContext, node: ast.AlterTable) -> str:
     match found, node.actions:
         case ViewDesc(), (ast.RenameTable(new=new),):
             await rename(c, ast.Rename("VIEW", node.table, new))
-        case ViewDesc(), (ast.SetDefault() | ast.RenameColumn() as action,):
+        case ViewDesc(), (ast.SetDefault() | ast.RenameColumn() | ast.SetOptions(column=None) as action,):
             await alter_view(c, AlterView("VIEW", node.table, action))
         case _:
             return await alter_table(c, node)

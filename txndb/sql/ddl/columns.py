@@ -27,7 +27,6 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
     SERIAL,
     add_sequence,
-    check_collation,
     identity_options,
     make_column,
     type_of_column,
@@ -46,6 +45,7 @@ from txndb.sql.ddl.exclusions import test_exclusions
 from txndb.sql.ddl.foreign_keys import check_types, referring, test_rows
 from txndb.sql.ddl.index_columns import bind_index_columns, computing, reserve_position, with_new_column
 from txndb.sql.ddl.indexes import classes_after
+from txndb.sql.ddl.options import record, with_collation
 from txndb.sql.ddl.sequences import alter_owned
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row, TableCodec, column_type
@@ -204,12 +204,12 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     check_type_change(c, table, old.position)
     using = any(col.generated and old.position in col.generated.own_columns for col in table.columns)
     oid, typmod, _, domain_id = type_of_column(c, msgspec.structs.replace(action.type, pos=0))
-    check_collation(action.collation, oid)
     if old.identity and old.sequence_id:
         await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
     new = msgspec.structs.replace(
         old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid)
     )
+    new = record(c, with_collation(c, new, action.collation), attstorage=None, attcompression=None)
     value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
     rewrites = bool(action.using or using or domain_id) or not _needs_no_rewrite(

@@ -16,6 +16,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
 from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.options import collation_oid, record
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
@@ -36,12 +37,15 @@ async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     return "CREATE TYPE"
 
 
-def _attribute(c: DdlContext, position: int, name: str, node: ast.TypeName) -> ColumnDesc:
+def _attribute(c: DdlContext, position: int, name: str, node: ast.ColumnDef | ast.SetType) -> ColumnDesc:
     with located_in(Body("")):
-        type_, domain_id = declared_type(c.statement(), node)
+        type_, domain_id = declared_type(c.statement(), node.type)
     if (element_of(type_) or type_).category in "PX":
         raise sql_error("42P16", f'column "{name}" has pseudo-type {type_}')
-    return ColumnDesc(position, name, type_.oid, type_.typmod, domain_id=domain_id)
+    collation = collation_oid(node.collation, type_.oid, located=False)
+    return record(
+        c, ColumnDesc(position, name, type_.oid, type_.typmod, domain_id=domain_id), attcollation=collation
+    )
 
 
 def _must_be_free(found: TypeDesc, name: str) -> None:
@@ -53,7 +57,7 @@ def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> Type
     if node.constraints:
         raise sql_error("42601", "an attribute can have no constraint", position=node.constraints[0].pos)
     _must_be_free(found, node.name)
-    column = _attribute(c, found.next_position, node.name, node.type)
+    column = _attribute(c, found.next_position, node.name, node)
     return replace(found, columns=(*found.columns, column), next_position=found.next_position + 1)
 
 
@@ -91,7 +95,7 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
             _must_be_free(found, action.new)
             columns[name] = replace(columns[name], name=action.new)
         case ast.SetType(column=name) if name in columns:
-            columns[name] = _attribute(c, columns[name].position, name, action.type)
+            columns[name] = _attribute(c, columns[name].position, name, action)
         case ast.DropColumn(name=name) | ast.RenameColumn(old=name) | ast.SetType(column=name):
             raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
     return replace(found, columns=tuple(columns.values()))

@@ -128,7 +128,9 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
         positions = _key_positions(table, node)
         name = _key_name(c, table, node.name, [table.name], "pkey")
     first = await allocate_ids(c.kv, 1 + len(indexes))
-    primary = IndexDesc(first, name, positions, (False,) * len(positions), True, True)
+    primary = key_index(c, first, name, positions, node)
+    if node.using_index is not None:
+        primary = msgspec.structs.replace(primary, recorded=given.recorded)
     columns = tuple(
         msgspec.structs.replace(col, not_null=True) if col.position in positions else col
         for col in table.columns
@@ -147,11 +149,10 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
 async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> TableDesc:
     if node.using_index is not None:
         given = _given_index(c, table, node)
-        kept = tuple(given if index.id == given.id else index for index in table.indexes)
-        return msgspec.structs.replace(table, indexes=kept)
+        return table.with_index(given)
     positions = _key_positions(table, node)
     name = _key_name(c, table, node.name, [table.name, *node.columns], "key")
-    index = key_index(await allocate_ids(c.kv, 1), name, positions, node)
+    index = key_index(c, await allocate_ids(c.kv, 1), name, positions, node)
     await backfill_index(c, table, index)
     return msgspec.structs.replace(table, indexes=(*table.indexes, index))
 
@@ -249,7 +250,7 @@ async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameC
     for index in (table.primary, *table.indexes):
         if index.name == action.old and index.constraint:
             check_name_free(c, table.schema_id, action.new, set())
-            return renamed_index(table, index, action.new)
+            return table.with_index(msgspec.structs.replace(index, name=action.new))
     _refuse_taken(table, action.new)
 
     return msgspec.structs.replace(
@@ -263,15 +264,6 @@ async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameC
             for one in table.foreign_keys
         ),
     )
-
-
-def renamed_index(table: TableDesc, index: IndexDesc, name: str) -> TableDesc:
-    """Return the table with one index renamed."""
-    renamed = msgspec.structs.replace(index, name=name)
-    if index.id == table.primary.id:
-        return msgspec.structs.replace(table, primary=renamed)
-    kept = tuple(renamed if one.id == index.id else one for one in table.indexes)
-    return msgspec.structs.replace(table, indexes=kept)
 
 
 # --- DROP

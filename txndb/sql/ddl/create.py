@@ -1,4 +1,4 @@
-"""CREATE TABLE and CREATE DATABASE, which build descriptors from syntax."""
+"""CREATE TABLE, which builds descriptors from syntax."""
 
 from __future__ import annotations
 
@@ -12,18 +12,17 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.dml import next_value
 from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.expressions import COLLATIONS
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import (
+    INDEX_DEFINITION,
     ROWID,
     CheckDesc,
     ColumnDesc,
-    DatabaseDesc,
-    ExtensionDesc,
     IndexDesc,
     SequenceDesc,
     TableDesc,
     ViewDesc,
+    copied,
     rowid_name,
 )
 from txndb.sql.catalog.rowtypes import stored_fields
@@ -33,10 +32,10 @@ from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.ddl.index_columns import move_index_columns
 from txndb.sql.ddl.lookup import find_table, must_be_here, schema_id_of
+from txndb.sql.ddl.options import with_collation, with_persistence, with_storage
 from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
-from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.sequences import with_options
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
@@ -49,7 +48,6 @@ from txndb.sql.types.core import (
     INTEGER_OIDS,
     USER_TYPES,
     SqlType,
-    type_by_oid,
 )
 from txndb.versions import Since
 
@@ -157,8 +155,6 @@ def check_name_free(c: DdlContext, schema_id: int, name: str, taken: set[str]) -
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     if node.on_commit and node.persistence != "TEMPORARY":
         raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
-    if node.tablespace not in (None, "pg_default"):
-        raise sql_error("42704", f'tablespace "{node.tablespace}" does not exist')
     must_be_here(c.info, node.name)
     schema_id = await schema_for(c, node.name, node.persistence)
     name = node.name.name
@@ -192,11 +188,13 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     for check in table.checks:
         if check.name in keys:
             raise sql_error("42710", f'constraint "{check.name}" for relation "{name}" already exists')
-    made = _finish(table, next(ids))
-    c.apply([made, *table.sequences])
+    made = with_persistence(c, _finish(table, next(ids)), node.persistence)
+    c.apply([made, *(with_persistence(c, one, node.persistence) for one in table.sequences)])
     made = with_drafts_defined(c, made)
     if node.partition_by is not None:
         made = partitioned(c, made, node.partition_by)
+    if node.storage != ast.Storage():
+        c.apply([made := with_storage(c, made, node.storage)])
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
         made = await add_foreign_key(c, made, key, key_name, next(ids), empty=True)
@@ -256,7 +254,6 @@ def make_column(
     if definition.name == ROWID:
         c.needs("a column called rowid", definition.pos)
     oid, typmod, serial, domain_id = type_of_column(c, definition.type)
-    check_collation(definition.collation, oid)
     not_null = serial
     said: bool | None = None
     identity = ""
@@ -293,7 +290,7 @@ def make_column(
         domain_id=domain_id,
         fields=stored_fields(c.catalog, oid),
     )
-    return made, serial
+    return with_collation(c, made, definition.collation), serial
 
 
 def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, identity: bool) -> None:
@@ -306,22 +303,6 @@ def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, ide
     if what:
         message = f'both {what} and generation expression specified for column "{definition.name}"'
         raise sql_error("42601", f'{message} of table "{table}"', position=place)
-
-
-def check_collation(collation: ast.Name | None, type_oid: int) -> None:
-    """Reject a COLLATE clause on a type other than text, or with a collation that is not equivalent to "C"."""
-    if collation is None:
-        return
-    if type_by_oid(type_oid).category != "S":
-        raise sql_error(
-            "42804",
-            f"collations are not supported by type {type_by_oid(type_oid)}",
-            position=collation.pos,
-        )
-    if collation.name not in COLLATIONS:
-        raise sql_error(
-            "42704", f'collation "{collation}" for encoding "UTF8" does not exist', position=collation.pos
-        )
 
 
 def identity_options(definition: ast.ColumnDef) -> ast.SequenceOptions | None:
@@ -358,6 +339,8 @@ def add_sequence(
             owner_position=column.position,
         )
     )
+    if isinstance(table := c.catalog.descriptors.get(table_id), TableDesc):
+        sequence = replace(sequence, recorded=copied(table.recorded, "relpersistence"))
     if options is not None:
         sequence = with_options(c, sequence, options, new=True)
     return msgspec.structs.replace(
@@ -428,6 +411,7 @@ def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc, 
             found.not_null,
             domain_id=found.domain_id,
             fields=stored_fields(table.c.catalog, found.type_oid),
+            recorded=copied(found.recorded, "attcollation", *(f"att{one.lower()}" for one in like.including)),
         )
         if found.generated is not None and "GENERATED" in like.including:
             column = msgspec.structs.replace(
@@ -465,6 +449,7 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
             stable_id=0,
             parent_id=0,
             valid=True,
+            recorded=copied(index.recorded, *INDEX_DEFINITION),
             name=choose_name(table.c, table.schema_id, parts, suffix, table.taken),
             columns=tuple(table.copy_position(source, position) for position in index.columns),
             where=table.copy_position(source, index.where) if index.where >= 0 else -1,
@@ -512,7 +497,9 @@ def refuse_forms(c: DdlContext, node: ast.Unique | ast.PrimaryKey) -> None:
         c.needs("unique constraints that are deferrable, or NULLS NOT DISTINCT,", node.pos)
 
 
-def key_index(index_id: int, name: str, positions: tuple[int, ...], node: ast.Constraint) -> IndexDesc:
+def key_index(
+    c: DdlContext, index_id: int, name: str, positions: tuple[int, ...], node: ast.PrimaryKey | ast.Unique
+) -> IndexDesc:
     """Build the index of a PRIMARY KEY or UNIQUE constraint."""
     made = IndexDesc(index_id, name, positions, (False,) * len(positions), True, True)
     if isinstance(node, ast.Unique) and (node.deferral or not node.nulls_distinct):
@@ -522,7 +509,7 @@ def key_index(index_id: int, name: str, positions: tuple[int, ...], node: ast.Co
             nulls_distinct=node.nulls_distinct,
             deferral=DEFERRALS[node.deferral],
         )
-    return made
+    return with_storage(c, made, node.storage)
 
 
 def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique, columns: tuple[str, ...], ids: Any) -> None:
@@ -540,7 +527,7 @@ def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique, columns: tuple
         name = choose_name(table.c, table.schema_id, parts, "pkey" if primary else "key", table.taken)
     else:
         check_name_free(table.c, table.schema_id, name, table.taken)
-    index = key_index(next(ids), name, positions, node)
+    index = key_index(table.c, next(ids), name, positions, node)
     if primary:
         table.primary = index
         table.columns = [
@@ -600,33 +587,3 @@ def _finish(table: _TableBuilder, fallback_id: int) -> TableDesc:
         tuple(table.checks),
     )
     return table.c.owned(move_index_columns(made, _UNPLACED, len(columns)) if table.index_columns else made)
-
-
-# --- CREATE DATABASE
-
-
-async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
-    if c.catalog.database(node.name) is not None:
-        if node.if_not_exists:
-            c.note(f'database "{node.name}" already exists, skipping', "42P04")
-            return "CREATE DATABASE"
-        raise sql_error("42P04", f'database "{node.name}" already exists')
-    role = find_role(c, next((one.value or "" for one in node.options if one.name == "owner"), ""))
-    c.acl_checker.must_be_member(role)
-    template = c.catalog.database(
-        next((one.value or "" for one in node.options if one.name == "template"), "")
-    )
-    contents = c.catalog.dependents(template.id) if template else []
-    extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
-    if len(extensions) < len(contents):
-        hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
-        raise sql_error("0A000", "copying a template database is not supported", hint=hint)
-    first = await allocate_ids(c.kv, 1 + len(extensions))
-    c.apply([DatabaseDesc(first, node.name, role.id)])
-    c.apply(
-        [
-            msgspec.structs.replace(one, id=at, database_id=first, listed=False)
-            for at, one in enumerate(extensions, first + 1)
-        ]
-    )
-    return "CREATE DATABASE"

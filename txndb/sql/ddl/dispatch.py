@@ -13,7 +13,7 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl import (
-    create,
+    databases,
     domains,
     drop,
     extensions,
@@ -98,8 +98,9 @@ STATEMENTS: Final = _by_syntax(
         check=lambda c, node: must_own(c, "TABLE", node.table),
     ),
     DdlStatement(
-        ast.CreateDatabase, create.create_database, "CREATE DATABASE", check=privileges.check_createdb
+        ast.CreateDatabase, databases.create_database, "CREATE DATABASE", check=privileges.check_createdb
     ),
+    DdlStatement(ast.AlterDatabase, databases.alter_database, "ALTER DATABASE"),
     DdlStatement(ast.Drop, drop.drop, "DROP"),
     DdlStatement(ast.Truncate, drop.truncate, "TRUNCATE TABLE"),
     DdlStatement(

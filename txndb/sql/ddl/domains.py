@@ -13,13 +13,14 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import target_schema_id
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, recorded
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import storable_type
 from txndb.sql.ddl.definitions import define_check, define_default
 from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.options import collation_oid, record
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.executor.codegen import Codegen, batch_project
 from txndb.sql.executor.table import TableCodec, column_type
@@ -47,6 +48,8 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     )
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
+    inherited = below and recorded(below).get("typcollation")
+    domain = record(c, domain, typcollation=collation_oid(node.collation, oid, located=False) or inherited)
     for constraint in node.constraints:
         domain = _constrained(c, domain, constraint)
     c.apply([domain])

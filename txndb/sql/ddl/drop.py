@@ -12,6 +12,7 @@ from txndb.sql.catalog.descriptors import (
     Descriptor,
     SequenceDesc,
     TableDesc,
+    recorded,
 )
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.store import allocate_ids, sequence_key
@@ -36,6 +37,8 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
             raise sql_error("3D000", f'database "{name.name}" does not exist')
         c.note(f'database "{name.name}" does not exist, skipping')
         return
+    if recorded(found).get("datistemplate"):
+        raise sql_error("42809", "cannot drop a template database")
     if found.id == c.info.database_id:
         raise sql_error("55006", "cannot drop the currently open database")
     if found.name in ("defaultdb", "postgres"):

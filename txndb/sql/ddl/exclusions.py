@@ -15,6 +15,7 @@ from txndb.sql.ddl.create import choose_name, constraint_name, constraint_names,
 from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.index_columns import computing_virtual
 from txndb.sql.ddl.indexes import create_index
+from txndb.sql.ddl.options import with_storage
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.table import TableCodec
@@ -47,7 +48,7 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
     parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", constraint_names(table))
     on = ast.Name((c.catalog.descriptors[table.schema_id].name, table.name))
-    await create_index(c, replace(node.index, table=on, name=name, method="btree"))
+    await create_index(c, replace(node.index, table=on, name=name, method="btree", storage=ast.Storage()))
     table = table_of(c.catalog, table.id)
     index = replace(
         table.indexes[-1],
@@ -57,7 +58,7 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
         operators=node.operators,
         deferral=DEFERRALS[node.deferral],
     )
-    table = replace(table, indexes=(*table.indexes[:-1], index))
+    table = table.with_index(with_storage(c, index, node.index.storage))
     await test_exclusions(c, table, [index])
     return table
 

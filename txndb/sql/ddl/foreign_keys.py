@@ -11,7 +11,7 @@ from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES
-from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, SchemaDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
@@ -106,6 +106,8 @@ def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:
     if ours is not theirs:
         kind = "temporary" if ours else "permanent"
         raise sql_error("42P16", f"constraints on {kind} tables may reference only {kind} tables")
+    if is_unlogged(found) and not is_unlogged(table):
+        raise sql_error("42P16", "constraints on permanent tables may reference only permanent tables")
     return table if found.id == table.id else found
 
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.expressions import COLLATIONS
 from txndb.sql.catalog.descriptors import (
+    COLLATIONS,
     INDEX_METHODS,
     ColumnDesc,
     IndexDesc,
@@ -23,6 +23,7 @@ from txndb.sql.ddl.create import check_name_free, choose_name, is_storable
 from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns
 from txndb.sql.ddl.lookup import find_table, schema_id_of
+from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.types import gin_keys
@@ -45,6 +46,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     if old.strategy and node.concurrently:
         raise FeatureNotSupportedError(f'cannot create index on partitioned table "{old.name}" concurrently')
     table, index = _defined(c, old, node)
+    index = with_storage(c, with_key_options(c, table, index, node.elements), node.storage)
     for known in old.indexes:
         if node.concurrently and not known.valid and _meaning(old, known) == _meaning(table, index):
             c.note(f'going on with the unfinished index "{index.name}"')

@@ -84,7 +84,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     _check_arguments(made)
     _check_types(made)
     made = await store_routine(c, made, or_replace=node.or_replace)
-    if made.sql_body_kind or c.info.settings.get("check_function_bodies") != "off":
+    if made.sql_body_kind or not c.info.parameters or c.info.parameters.show("check_function_bodies") == "on":
         with located_in(body), routines_of(c.env).call_stack.settings(made.settings):
             _check_body(c, made)
     return f"CREATE {node.kind}"

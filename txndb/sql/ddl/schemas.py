@@ -266,17 +266,7 @@ def _comment_index(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     if found is None:
         raise sql_error("42P01", f'relation "{name}" does not exist')
     table, index = found
-    return _with_index(table, index.id, text)
-
-
-def _with_index(table: TableDesc, index_id: int, text: str) -> Descriptor:
-    if table.primary.id == index_id:
-        return msgspec.structs.replace(table, primary=msgspec.structs.replace(table.primary, comment=text))
-    indexes = tuple(
-        msgspec.structs.replace(index, comment=text) if index.id == index_id else index
-        for index in table.indexes
-    )
-    return msgspec.structs.replace(table, indexes=indexes)
+    return table.with_index(replace(index, comment=text))
 
 
 def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descriptor:
@@ -285,7 +275,7 @@ def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descript
     assert isinstance(table, TableDesc)
     for index in (table.primary, *table.indexes):
         if index.name == node.name.name and index.constraint:
-            return _with_index(table, index.id, text)
+            return table.with_index(replace(index, comment=text))
     for field in ("checks", "foreign_keys"):
         constraints = {constraint.name: constraint for constraint in getattr(table, field)}
         if node.name.name in constraints:

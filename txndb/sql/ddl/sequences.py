@@ -15,6 +15,7 @@ from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.options import with_persistence
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.sequences import SequenceState
@@ -35,7 +36,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
         c.note(f'relation "{name}" already exists, skipping', "42P07")
         return "CREATE SEQUENCE"
     made = c.owned(SequenceDesc(await allocate_ids(c.kv, 1), c.info.database_id, schema_id, name))
-    made = with_options(c, made, node.options, new=True)
+    made = with_options(c, with_persistence(c, made, node.persistence), node.options, new=True)
     if made.min_value is not None or made.cycle:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
     c.apply([made])

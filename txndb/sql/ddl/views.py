@@ -19,6 +19,7 @@ from txndb.sql.ddl.alter_views import check_view_options
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_query
 from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.options import with_persistence, with_storage
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.executable import Executable
@@ -136,32 +137,25 @@ async def create_table_as(c: DdlContext, node: ast.CreateTableAs) -> str:
     if node.on_commit and node.persistence != "TEMPORARY":
         raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
     schema_id = await schema_for(c, node.name, node.persistence)
-    made = await _make(
-        c, schema_id, node.name, node.query, node.columns, "CREATE TABLE AS", node.if_not_exists
-    )
+    made = await _make(c, schema_id, node, "CREATE TABLE AS")
     if made is None:
         return "CREATE TABLE AS"
     return f"SELECT {await _fill(c, made, node.query)}" if node.with_data else "CREATE TABLE AS"
 
 
 async def _make(
-    c: DdlContext,
-    schema_id: int,
-    name: ast.Name,
-    query: ast.Query,
-    given: tuple[str, ...],
-    what: str,
-    if_not_exists: bool,
+    c: DdlContext, schema_id: int, node: ast.CreateTableAs | ast.CreateView, what: str
 ) -> TableDesc | None:
     """Create an empty table for a query's rows. Return None if IF NOT EXISTS skips it."""
+    name = node.name
     must_be_here(c.info, name)
     if c.catalog.name_taken(c.info.database_id, schema_id, name.name):
-        if not if_not_exists:
+        if not node.if_not_exists:
             raise sql_error("42P07", f'relation "{name.name}" already exists')
         c.note(f'relation "{name.name}" already exists, skipping', "42P07")
         return None
-    output = plan_statement(c.statement(), query, to_run=False).output or ()
-    columns = _columns([o.name for o in output], [o.type for o in output], given, what)
+    output = plan_statement(c.statement(), node.query, to_run=False).output or ()
+    columns = _columns([o.name for o in output], [o.type for o in output], node.columns, what)
     for column in columns:
         if (element_of(type_ := column_type(column)) or type_).category == "P":
             raise sql_error("42P16", f'column "{column.name}" has pseudo-type {type_}')
@@ -184,6 +178,7 @@ async def _make(
             False,
         )
     )
+    made = with_storage(c, with_persistence(c, made, node.persistence), node.storage)
     c.apply([made])
     return made
 
@@ -206,9 +201,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     c.needs("materialized views", node.pos)
     query = define_query(c.statement(), node.query)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
-    made = await _make(
-        c, schema_id, node.name, node.query, node.columns, "CREATE MATERIALIZED VIEW", node.if_not_exists
-    )
+    made = await _make(c, schema_id, node, "CREATE MATERIALIZED VIEW")
     if made is None:
         return "CREATE MATERIALIZED VIEW"
     count = await _fill(c, made, node.query) if node.with_data else 0
@@ -220,6 +213,8 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     """Run REFRESH MATERIALIZED VIEW, which rebuilds the rows under new index ids."""
     found = find_object(c, "MATERIALIZED VIEW", node.name)
     assert isinstance(found, TableDesc)
+    if node.concurrently:
+        _check_concurrent_refresh(found, node)
     indexes = (found.primary, *found.indexes)
     first = await allocate_ids(c.kv, len(indexes))
     for index in indexes:
@@ -237,3 +232,14 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
             c.info = info
     c.apply([msgspec.structs.replace(empty, query=found.query, populated=node.with_data)])
     return "REFRESH MATERIALIZED VIEW"
+
+
+def _check_concurrent_refresh(view: TableDesc, node: ast.Refresh) -> None:
+    if not view.populated:
+        raise sql_error("0A000", "CONCURRENTLY cannot be used when the materialized view is not populated")
+    if not node.with_data:
+        raise sql_error("42601", "CONCURRENTLY and WITH NO DATA options cannot be used together")
+    plain = {column.position for column in view.columns if not column.hidden}
+    if not any(one.unique and one.where < 0 and plain.issuperset(one.columns) for one in view.indexes):
+        hint = "Create a unique index with no WHERE clause on one or more columns of the materialized view."
+        raise sql_error("55000", f'cannot refresh materialized view "{view.name}" concurrently', hint=hint)

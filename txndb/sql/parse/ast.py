@@ -31,6 +31,7 @@ from txndb.sql.parse.objecttree import (
     Refresh,
     Rename,
     SequenceOptions,
+    Storage,
     UpdateExtension,
 )
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
@@ -200,7 +201,6 @@ __all__ = [
     "Name",
     "NamedArg",
     "NamedWindow",
-    "NoAction",
     "Node",
     "Not",
     "NotNull",
@@ -249,6 +249,7 @@ __all__ = [
     "SqlValueFunction",
     "Star",
     "Statement",
+    "Storage",
     "StorageParameter",
     "SubqueryRef",
     "Subscript",
@@ -300,6 +301,7 @@ class PrimaryKey(Constraint, frozen=True, eq=False):
     columns: tuple[str, ...] = ()
     using_index: str | None = None
     deferral: Deferral = ""
+    storage: Storage = Storage()
 
 
 class Unique(Constraint, frozen=True, eq=False):
@@ -307,6 +309,7 @@ class Unique(Constraint, frozen=True, eq=False):
     nulls_distinct: bool = True
     using_index: str | None = None
     deferral: Deferral = ""
+    storage: Storage = Storage()
 
 
 class Exclude(Constraint, frozen=True, eq=False):
@@ -375,8 +378,7 @@ class CreateTable(Statement, frozen=True, eq=False):
     constraints: tuple[Constraint, ...] = ()
     if_not_exists: bool = False
     persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
-    options: tuple[StorageParameter, ...] = ()
-    tablespace: str | None = None
+    storage: Storage = Storage()
     likes: tuple[LikeTable, ...] = ()
     on_commit: Lit["", "DROP", "DELETE ROWS", "PRESERVE ROWS"] = ""
     parents: tuple[Name, ...] = ()
@@ -395,6 +397,7 @@ class CreateIndex(Statement, frozen=True, eq=False):
     include: tuple[str, ...] = ()
     where: Expr | None = None
     nulls_distinct: bool = True
+    storage: Storage = Storage()
 
 
 class Reindex(Statement, frozen=True, eq=False):
@@ -429,18 +432,25 @@ class Drop(Statement, frozen=True, eq=False):
     names: tuple[Name, ...]
     if_exists: bool = False
     cascade: bool = False
+    concurrently: bool = False
 
 
 class CreateDomain(Statement, frozen=True, eq=False):
     name: Name
     type: TypeName
     constraints: tuple[Constraint, ...] = ()
+    collation: Name | None = None
 
 
 class CreateDatabase(Statement, frozen=True, eq=False):
     name: str
     options: tuple[StorageParameter, ...] = ()
     if_not_exists: bool = False
+
+
+class AlterDatabase(Statement, frozen=True, eq=False):
+    name: str
+    options: tuple[StorageParameter, ...]
 
 
 class Truncate(Statement, frozen=True, eq=False):
@@ -513,10 +523,35 @@ class DropExpression(AlterAction, frozen=True, eq=False):
     if_exists: bool = False
 
 
-class NoAction(AlterAction, frozen=True, eq=False):
-    """A storage hint for a column or the table that has no effect in txndb: STATISTICS, fillfactor, CLUSTER ON …"""
+class SetOptions(AlterAction, frozen=True, eq=False):
+    """SET (…) or RESET (…) of a relation, or of one of its columns."""
 
     column: str | None
+    options: tuple[tuple[str, str], ...]
+    reset: bool = False
+
+
+class SetColumnProperty(AlterAction, frozen=True, eq=False):
+    """SET STATISTICS, SET STORAGE or SET COMPRESSION."""
+
+    column: str
+    name: str
+    value: str | int
+
+
+class SetPersistence(AlterAction, frozen=True, eq=False):
+    persistence: str
+
+
+class ClusterOn(AlterAction, frozen=True, eq=False):
+    """CLUSTER ON, or SET WITHOUT CLUSTER if `index` is None."""
+
+    index: str | None
+
+
+class ReplicaIdentity(AlterAction, frozen=True, eq=False):
+    kind: str
+    index: str | None
 
 
 class AlterConstraint(AlterAction, frozen=True, eq=False):

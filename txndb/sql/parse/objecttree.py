@@ -52,6 +52,14 @@ class AlterEnum(Statement, frozen=True, eq=False):
     if_not_exists: bool = False
 
 
+class Storage(Node, frozen=True, eq=False):
+    """The WITH (…) and TABLESPACE clauses of a table or an index, and the USING clause of a table."""
+
+    options: tuple[tuple[str, str], ...] = ()
+    tablespace: str | None = None
+    method: str | None = None
+
+
 class CreateView(Statement, frozen=True, eq=False):
     """CREATE [MATERIALIZED] VIEW."""
 
@@ -65,6 +73,7 @@ class CreateView(Statement, frozen=True, eq=False):
     options: tuple[tuple[str, str], ...] = ()
     """The options of WITH (…). WITH CHECK OPTION appears as `check_option`."""
     persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
+    storage: Storage = Storage()
 
 
 class CreateTableAs(Statement, frozen=True, eq=False):
@@ -77,6 +86,7 @@ class CreateTableAs(Statement, frozen=True, eq=False):
     persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
     with_data: bool = True
     on_commit: Lit["", "DROP", "DELETE ROWS", "PRESERVE ROWS"] = ""
+    storage: Storage = Storage()
 
 
 class Refresh(Statement, frozen=True, eq=False):
@@ -84,6 +94,7 @@ class Refresh(Statement, frozen=True, eq=False):
 
     name: Name
     with_data: bool = True
+    concurrently: bool = False
 
 
 class SequenceOptions(Node, frozen=True, eq=False):

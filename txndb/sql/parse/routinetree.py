@@ -146,13 +146,6 @@ class AlterDomain(ast.Statement, frozen=True, eq=False):
     action: ast.AlterAction
 
 
-class SetViewOptions(ast.AlterAction, frozen=True, eq=False):
-    """SET (…), or RESET (…)."""
-
-    options: tuple[tuple[str, str], ...]
-    reset: bool
-
-
 class AlterView(ast.Statement, frozen=True, eq=False):
     kind: str
     name: ast.Name

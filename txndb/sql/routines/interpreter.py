@@ -319,7 +319,7 @@ class Interpreter:
         self._call_stack.notice(step.level, error)
 
     def _assert(self, step: pl.Assert) -> None:
-        if self._call_stack.context.settings.values.get("plpgsql.check_asserts") != "off" and not self._holds(
+        if self._call_stack.context.settings.get("plpgsql.check_asserts") == "on" and not self._holds(
             step.condition
         ):
             message = None if step.message is None else self.frame.text(step.message)

@@ -27,7 +27,6 @@ class BackendStatus:
         self._opened_us = self._context.services.wall_us()
         self.query = ""
         """The text of the latest query."""
-        self.client: tuple[str, int] | None = None
         self.on_end: Callable[[], None] | None = None
         """Called to notify the connection that another session has terminated this one."""
 
@@ -56,7 +55,8 @@ class BackendStatus:
             user=self._context.identity.login.name,
             role_id=self.role_id,
             application=info.application_name,
-            client=self.client,
+            client=info.connection.client,
+            tls=info.connection.tls,
             state="active" if guard.runs or (block is not None and not block.explicit) else state,
             query=for_log(self.query[:QUERY_CHARS]),
             opened_us=self._opened_us,

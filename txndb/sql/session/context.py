@@ -103,7 +103,6 @@ class SessionContext:
         self.env.search_configuration = settings.get("default_text_search_config")
         self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
         self.info.application_name = settings.get("application_name")
-        self.info.settings = settings.values
         self.env.schema = next(iter(self.info.search_path), "")
 
     def exec_context(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.sql.session.settings import PARAMETERS, Settings
+from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.session.settings import Settings, warn_if_misleading
 from txndb.sql.session.transactions import Transactions
 
 TRANSACTION_PARAMETERS: Final = {
-    name: PARAMETERS[name].default
+    name: SETTINGS[name].default
     for name in ("transaction_deferrable", "transaction_isolation", "transaction_read_only")
 }
 """The parameters that are transaction modes rather than session settings, with their defaults."""
@@ -38,33 +39,18 @@ class FunctionParameters:
             return context.settings.values.get(key) or context.settings.get(f"default_{key}")
         return context.settings.show(name)
 
-    def described(self) -> list[tuple[str, str, str, bool]]:
-        """Return (name, value in its unit, default, whether it is fixed) for all parameters, sorted by name."""
-        settings = self._context.settings
-        described_columns = {
-            key: self.show(key)
-            for key in (
-                "server_version",
-                "session_authorization",
-                "transaction_isolation",
-                "transaction_read_only",
-            )
-        }
-        return [
-            (
-                p.name,
-                described_columns.get(key) or settings.get(key),
-                settings.defaults.get(key, p.default),
-                p.fixed,
-            )
-            for key, p in sorted(PARAMETERS.items())
-        ]
+    def described(self, name: str) -> tuple[str, str]:
+        """Return a parameter's value and the value that RESET would give it, both in the base unit."""
+        settings, found = self._context.settings, SETTINGS[name]
+        value = settings.get(name) if found.unit else self.show(name)
+        return value, settings.defaults.get(name, found.default)
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
         """Run SET or SET LOCAL. SET LOCAL lasts for the transaction block, and has no lasting effect outside one."""
         settings, key = self._context.settings, name.lower()
         if key in TRANSACTION_PARAMETERS:
             return self._set_mode(key, TRANSACTION_PARAMETERS[key] if value is None else value)
+        warn_if_misleading(key, value, self._context.locks.warn)
         if local and self._transactions.current is None:
             once = Settings(settings.defaults)
             once.permit = settings.permit

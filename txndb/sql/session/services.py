@@ -180,6 +180,7 @@ class SqlServices:
         self.kv = kv
         self.leases = leases
         self.wall_us = wall_us
+        self.started_us = wall_us()
         self.random = random
         self.random_bytes = random_bytes
         self.virtual = virtual if virtual is not None else VirtualSchemas()
@@ -196,7 +197,7 @@ class SqlServices:
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()
         self.server_version = server_version
-        self.settings = settings if settings is not None else {}
+        self.settings = {"max_connections": str(kv.limits.connections), **(settings or {})}
         """The node's defaults for session parameters, in the form in which SET stores them."""
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)

@@ -26,6 +26,7 @@ from typing import Final, Protocol
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
+from txndb.sql.catalog.activity import Connection
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Result
@@ -135,9 +136,9 @@ class Session:
         """Cancel the running statement with 57014 from another task, unless its commit was already sent."""
         self.guard.cancel()
 
-    def attach(self, client: tuple[str, int] | None, on_end: Callable[[], None]) -> None:
-        """Record the client's address and the callback for termination by another session."""
-        self.backend_status.client, self.backend_status.on_end = client, on_end
+    def attach(self, connection: Connection, on_end: Callable[[], None]) -> None:
+        """Record the client's connection, and the callback for termination by another session."""
+        self.context.info.connection, self.backend_status.on_end = connection, on_end
 
     def enable_streaming(self) -> None:
         """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close

@@ -6,101 +6,18 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-import msgspec
-
 from txndb.errors import sql_error
-from txndb.sql.parse.keywords import words
+from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
+from txndb.sql.catalog.without_effect import warning
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
 from txndb.sql.types.search.words import CONFIGURATIONS
 from txndb.sql.types.zones import fixed_zone, session_zone
 
-_DURATION = re.compile(
-    r"\s*+([-+]?(?:0[xX][0-9a-fA-F]++|(?:\d++(?>\.\d*+)?+|\.\d++)(?:[eE][-+]?\d++)?))\s*+([A-Za-z]*+)\s*+\Z",
-    re.ASCII,
-)
-_UNIT_MS: Final = {"us": 0.001, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
-_UNIT_NAMES: Final = '"us", "ms", "s", "min", "h", and "d"'
-
-
-def _bool(name: str, value: str) -> str:
-    text = value.lower()
-    if text in ("on", "true", "yes", "1", "t", "y"):
-        return "on"
-    if text in ("off", "false", "no", "0", "f", "n"):
-        return "off"
-    raise sql_error("22023", f'parameter "{name}" requires a Boolean value')
-
-
-def _any(name: str, value: str) -> str:
-    return value
-
-
-def _integer(name: str, value: str) -> str:
-    try:
-        return str(int(value))
-    except ValueError:
-        raise sql_error("22023", f'invalid value for parameter "{name}": "{value}"') from None
-
-
-def _number(name: str, value: str) -> str:
-    try:
-        return f"{float(value):g}"
-    except ValueError:
-        raise sql_error("22023", f'invalid value for parameter "{name}": "{value}"') from None
-
-
-def _float_digits(name: str, value: str) -> str:
-    digits = int(_integer(name, value))
-    if not -15 <= digits <= 3:
-        raise sql_error("22023", f'{value} is outside the valid range for parameter "{name}" (-15 .. 3)')
-    return str(digits)
-
-
-def _only(*supported: str) -> Callable[[str, str], str]:
-    """Return a parser that accepts only these values."""
-
-    def read(name: str, value: str) -> str:
-        if value.lower() not in supported:
-            raise sql_error("0A000", f'{name} "{value}" is not supported')
-        return value.lower()
-
-    return read
-
-
-def _duration(name: str, value: str) -> str:
-    """Parse a number, with or without a unit, into milliseconds, rounding as PostgreSQL does."""
-    found = _DURATION.match(value)
-    unit = (found[2] or "ms") if found is not None else ""
-    if found is None or unit not in _UNIT_MS:
-        hint = f"Valid units for this parameter are {_UNIT_NAMES}." if found is not None else ""
-        raise sql_error("22023", f'invalid value for parameter "{name}": "{value}"', hint=hint)
-    number = found[1]
-    milliseconds = float(min(int(number, 16), 2**63) if "x" in number.lower() else number) * _UNIT_MS[unit]
-    if abs(milliseconds) > 2**31 - 1:
-        hint = "Value exceeds integer range."
-        raise sql_error("22023", f'invalid value for parameter "{name}": "{value}"', hint=hint)
-    if milliseconds < 0:
-        text = f'{round(milliseconds)} ms is outside the valid range for parameter "{name}" (0 .. 2147483647)'
-        raise sql_error("22023", text)
-    return str(round(milliseconds))
-
-
-def duration_text(milliseconds: int) -> str:
-    """Format a duration as SHOW does, with the largest whole unit."""
-    if milliseconds == 0:
-        return "0"
-    for unit in ("d", "h", "min", "s"):
-        size = int(_UNIT_MS[unit])
-        if milliseconds % size == 0:
-            return f"{milliseconds // size}{unit}"
-    return f"{milliseconds}ms"
-
-
 _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
 
 
-def _zone(name: str, value: str) -> str:
+def _zone(value: str) -> str:
     if _HOURS.match(value):  # a number means hours east, unlike the offset in a zone's name
         seconds = round(float(value) * 3600)
         if abs(seconds) <= 168 * 3600:
@@ -108,7 +25,7 @@ def _zone(name: str, value: str) -> str:
     return session_zone(value).name
 
 
-def _encoding(name: str, value: str) -> str:
+def _encoding(value: str) -> str:
     if re.sub(r"[^a-z0-9]", "", value.lower()) == "sqlascii":
         return "SQL_ASCII"
     found = find_encoding(value)
@@ -147,137 +64,50 @@ MESSAGE_LEVELS: Final = {
 """Message levels from least to most severe. `info` is always sent."""
 
 
-def _level(name: str, value: str) -> str:
-    text = {"debug": "debug2"}.get(value.lower(), value.lower())
-    if text not in MESSAGE_LEVELS or text == "info":
-        hint = "Available values: debug5, debug4, debug3, debug2, debug1, log, notice, warning, error."
-        raise sql_error("22023", f'invalid value for parameter "{name}": "{value}"', hint=hint)
-    return text
+def _search_configuration(value: str) -> str:
+    name = value.lower().removeprefix("pg_catalog.")
+    if name not in CONFIGURATIONS.values():
+        raise sql_error("0A000", f'default_text_search_config "{name}" is not supported')
+    return f"pg_catalog.{name}"
 
 
-def _search_configuration(name: str, value: str) -> str:
-    return "pg_catalog." + _only(*CONFIGURATIONS.values())(name, value.removeprefix("pg_catalog."))
-
-
-def _isolation(name: str, value: str) -> str:
-    text = value.lower()
-    if text not in ("serializable", "repeatable read", "read committed", "read uncommitted"):
-        raise sql_error("22023", f'invalid value for parameter "{name}": "{value}"')
-    return text
-
-
-class Parameter(msgspec.Struct, frozen=True):
-    """One parameter: display name, default, how a value is read, whether clients are told of changes."""
-
-    name: str
-    default: str
-    read: Callable[[str, str], str] = _any
-    reported: bool = False
-    fixed: bool = False
-
-
-_LIST: Final = (
-    Parameter("application_name", "", _any, True),
-    Parameter("backslash_quote", "safe_encoding"),
-    Parameter("bytea_output", "hex", _only("hex", "escape")),
-    Parameter("check_function_bodies", "on", _bool),
-    Parameter("session_replication_role", "origin", _only("origin", "replica", "local")),
-    Parameter("client_encoding", "UTF8", _encoding, True),
-    Parameter("client_min_messages", "notice", _level),
-    Parameter("DateStyle", "ISO, MDY", reported=True),
-    Parameter("default_table_access_method", "heap"),
-    Parameter("default_tablespace", "", _only("", "pg_default")),
-    Parameter("default_text_search_config", "pg_catalog.english", _search_configuration),
-    Parameter("default_transaction_isolation", "serializable", _isolation),
-    Parameter("default_transaction_read_only", "off", _bool, True),
-    Parameter("default_transaction_deferrable", "off", _bool),
-    Parameter("escape_string_warning", "on", _bool),
-    Parameter("extra_float_digits", "1", _float_digits),
-    Parameter("idle_in_transaction_session_timeout", "0", _duration),
-    Parameter("idle_session_timeout", "0", _duration),
-    Parameter("in_hot_standby", "off", _bool, True, True),
-    Parameter("integer_datetimes", "on", _bool, True, True),
-    Parameter("IntervalStyle", "postgres", _only("postgres", "postgres_verbose", "iso_8601"), True),
-    Parameter("jit", "off", _bool),
-    Parameter("lc_collate", "C", fixed=True),
-    Parameter("lc_ctype", "C.UTF-8", fixed=True),
-    Parameter("lc_messages", "C"),
-    Parameter("lc_monetary", "C"),
-    Parameter("lc_numeric", "C"),
-    Parameter("lc_time", "C"),
-    Parameter("lock_timeout", "0", _duration),
-    Parameter("max_identifier_length", "63", fixed=True),
-    Parameter("max_index_keys", "32", fixed=True),
-    Parameter("pg_trgm.similarity_threshold", "0.3", _number),
-    Parameter("max_prepared_transactions", "0", fixed=True),
-    Parameter("password_encryption", "scram-sha-256"),
-    Parameter("role", "none"),
-    Parameter("row_security", "on", _bool),
-    Parameter("search_path", '"$user", public'),
-    Parameter("server_encoding", "UTF8", reported=True, fixed=True),
-    Parameter("server_version", "15.0", reported=True, fixed=True),
-    Parameter("server_version_num", "150000", fixed=True),
-    Parameter("session_authorization", "", reported=True),
-    Parameter("is_superuser", "on", reported=True, fixed=True),
-    Parameter("standard_conforming_strings", "on", _bool, True),
-    Parameter("statement_timeout", "0", _duration),
-    Parameter("synchronize_seqscans", "on", _bool),
-    Parameter("synchronous_commit", "on"),
-    Parameter("TimeZone", "UTC", _zone, True),
-    Parameter("transaction_deferrable", "off", _bool),
-    Parameter("transaction_isolation", "serializable", _isolation),
-    Parameter("transaction_read_only", "off", _bool),
-    Parameter("transaction_timeout", "0", _duration),
-    Parameter("work_mem", "4MB"),
-    Parameter("xmloption", "content"),
-)
-_PLANNER_SWITCHES: Final = words(
-    """async_append bitmapscan gathermerge hashagg hashjoin incremental_sort indexonlyscan indexscan material memoize
-    mergejoin nestloop parallel_append parallel_hash partition_pruning seqscan sort tidscan"""
-)
-_PLANNER: Final = (
-    *(Parameter(f"enable_{name}", "on", _bool) for name in sorted(_PLANNER_SWITCHES)),
-    Parameter("enable_partitionwise_aggregate", "off", _bool),
-    Parameter("enable_partitionwise_join", "off", _bool),
-    Parameter("cpu_index_tuple_cost", "0.005", _number),
-    Parameter("cpu_operator_cost", "0.0025", _number),
-    Parameter("cpu_tuple_cost", "0.01", _number),
-    Parameter("default_statistics_target", "100", _integer),
-    Parameter("effective_cache_size", "4GB"),
-    Parameter("from_collapse_limit", "8", _integer),
-    Parameter("geqo", "on", _bool),
-    Parameter("join_collapse_limit", "8", _integer),
-    Parameter("maintenance_work_mem", "64MB"),
-    Parameter("max_parallel_workers_per_gather", "2", _integer),
-    Parameter("random_page_cost", "4", _number),
-    Parameter("seq_page_cost", "1", _number),
-    Parameter("constraint_exclusion", "partition"),
-    Parameter("cursor_tuple_fraction", "0.1", _number),
-    Parameter("default_toast_compression", "pglz"),
-    Parameter("effective_io_concurrency", "1", _integer),
-    Parameter("force_parallel_mode", "off"),
-    Parameter("geqo_threshold", "12", _integer),
-    Parameter("hash_mem_multiplier", "2", _number),
-    Parameter("jit_above_cost", "100000", _number),
-    Parameter("max_parallel_maintenance_workers", "2", _integer),
-    Parameter("max_parallel_workers", "8", _integer),
-    Parameter("min_parallel_index_scan_size", "512kB"),
-    Parameter("min_parallel_table_scan_size", "8MB"),
-    Parameter("parallel_leader_participation", "on", _bool),
-    Parameter("parallel_setup_cost", "1000", _number),
-    Parameter("parallel_tuple_cost", "0.1", _number),
-    Parameter("plan_cache_mode", "auto"),
-    Parameter("temp_buffers", "8MB"),
-    Parameter("vacuum_cost_delay", "0", _duration),
-)
-"""PostgreSQL's planner parameters. They are accepted but have no effect, because no result depends on them."""
-
-PARAMETERS: Final = {p.name.lower(): p for p in (*_LIST, *_PLANNER)}
-_DURATIONS: Final = frozenset(name for name, p in PARAMETERS.items() if p.read is _duration)
+_LOCALES: Final = ("lc_messages", "lc_monetary", "lc_numeric", "lc_time")
+_NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
+    "client_encoding": _encoding,
+    "default_table_access_method": {"heap": "heap"}.get,
+    "default_tablespace": {"": "", "pg_default": "pg_default"}.get,
+    "default_text_search_config": _search_configuration,
+    # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
+    "password_encryption": lambda _: "scram-sha-256",
+    "timezone": _zone,
+    **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),
+}
+"""The checks that a parameter's type does not express. Each returns the value to store, or None if it is invalid."""
+_UNSUPPORTED: Final = (("intervalstyle", "sql_standard"), ("standard_conforming_strings", "off"))
+_REPORTED: Final = [one.name for one in SETTINGS.values() if "reported" in one.context]
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
-GUARDED: Final = (ROLE, AUTHORIZATION, "session_replication_role")
+GUARDED: Final = (ROLE, AUTHORIZATION, *(key for key, one in SETTINGS.items() if "superuser" in one.context))
 """The parameters that need a permission check."""
+
+
+def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]) -> None:
+    """Warn about a valid value whose effect the user would wrongly rely on."""
+    key, text = name.lower(), (value or "").lower()
+    if (key, text) == ("password_encryption", "md5"):
+        warn(warning("settings", key, f"{key} = {value}"))
+    elif key in _LOCALES[1:] and text.partition(".")[0] not in ("", "c", "posix"):
+        warn(warning("settings", "locales", f"{key} = {value}"))
+
+
+def _changeable(name: str) -> Parameter | None:
+    """Return a parameter that sessions may set, or None for a custom one, whose name has a dot."""
+    found = SETTINGS.get(name.lower())
+    if found is None and "." not in name:
+        raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+    if found is not None and found.context[0] not in ("user", "superuser"):
+        raise sql_error("55P02", f'parameter "{found.name}" cannot be changed')
+    return found
 
 
 class Settings:
@@ -299,31 +129,29 @@ class Settings:
             return value
         if key in self.defaults:
             return self.defaults[key]
-        found = PARAMETERS.get(key)
+        found = SETTINGS.get(key)
         if found is None:
             raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
         return found.default
 
     def show(self, name: str) -> str:
         """Return a parameter's value as SHOW prints it."""
-        value = self.get(name)
-        return duration_text(int(value)) if name.lower() in _DURATIONS else value
+        value, found = self.get(name), SETTINGS.get(name.lower())
+        return value if found is None else found.show(value)
 
     def check(self, name: str, value: str) -> str:
         """Validate and normalize a value, raising the errors that SET would."""
-        key = name.lower()
-        found = PARAMETERS.get(key)
+        key, found = name.lower(), _changeable(name)
         if found is None:
-            if "." in key:
-                return value  # a customised parameter, as PostgreSQL allows
-            raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
-        if found.fixed:
-            raise sql_error("55P02", f'parameter "{found.name}" cannot be changed')
-        if key == "standard_conforming_strings" and _bool(name, value) == "off":
-            raise sql_error("0A000", "standard_conforming_strings = off is not supported")
+            return value
         if key == "datestyle":
             return _date_style(value, self.get(key))
-        return found.read(found.name, value)
+        normal = _NORMALIZERS.get(key, str)(found.parse(value))
+        if normal is None:
+            raise found.invalid(value)
+        if (key, normal) in _UNSUPPORTED:
+            raise sql_error("0A000", f"{found.name} = {normal} is not supported")
+        return normal
 
     def styles(self) -> Styles:
         """Return the output formats for values."""
@@ -337,8 +165,7 @@ class Settings:
         if key in GUARDED:
             self.permit(key, value)
         if value is None:
-            if key not in PARAMETERS and "." not in key:
-                raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+            _changeable(name)
             self.values.pop(key, None)
         else:
             self.values[key] = self.check(name, value)
@@ -379,14 +206,10 @@ class Settings:
 
     def reported(self) -> dict[str, str]:
         """Return the parameters that are reported to the client, by display name."""
-        return {p.name: self.get(p.name) for p in _LIST if p.reported}
-
-    def all(self) -> list[tuple[str, str]]:
-        """Every parameter, by name (SHOW ALL)."""
-        return [(p.name, self.show(p.name)) for p in sorted(_LIST, key=lambda p: p.name.lower())]
+        return {name: self.get(name) for name in _REPORTED}
 
 
 def display_name(name: str) -> str:
     """A parameter's name as SHOW heads its column."""
-    found = PARAMETERS.get(name.lower())
+    found = SETTINGS.get(name.lower())
     return found.name if found is not None else name

@@ -33,6 +33,8 @@ def runs_alone(node: ast.Statement) -> str:
             return "DROP DATABASE"
         case ast.CreateIndex(concurrently=True):
             return "CREATE INDEX CONCURRENTLY"
+        case ast.Drop(concurrently=True):
+            return "DROP INDEX CONCURRENTLY"
         case ast.Reindex(concurrently=True):
             return "REINDEX CONCURRENTLY"
         case BackupStatement(verb="BACKUP" | "RESTORE"):

@@ -1,8 +1,8 @@
 """pg_catalog and information_schema: virtual tables and functions that describe the catalog as PostgreSQL 15 does.
 
 Clients (psql, drivers, object mappers) ask these relations what exists. Every relation PostgreSQL 15 has is here with
-its columns; those about what is not supported are empty. Nothing is read from storage: rows come from the
-statement's catalog and the session.
+its columns; those about what is not supported are empty, as are those in `without_effect.toml`.
+Nothing is read from storage: rows come from the statement's catalog and the session.
 
 Invariants
 1. Oids of types, system relations and operator classes are PostgreSQL's; those of stored objects are their ids.
@@ -29,6 +29,7 @@ from txndb.sql.system import (
     extensions,
     information_schema,
     information_schema_acl,
+    information_schema_types,
     information_schema_usage,
     objects,
     partitions,
@@ -47,7 +48,7 @@ from txndb.sql.system.routines import (
     with_user_functions,
 )
 from txndb.sql.system.statistics import pg_statistic_ext
-from txndb.sql.system.triggers import info_triggers, pg_trigger
+from txndb.sql.system.triggers import info_triggered_update_columns, info_triggers, pg_trigger
 
 _MAKERS: Final[dict[str, Maker]] = {
     "pg_am": builtin.pg_am,
@@ -85,9 +86,10 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_enum": builtin.pg_enum,
     "pg_range": builtin.pg_range,
     "pg_tablespace": builtin.pg_tablespace,
-    "pg_timezone_names": views.pg_timezone_names,
+    "pg_ts_config": views.pg_ts_config,
     "pg_trigger": pg_trigger,
     "triggers": info_triggers,
+    "triggered_update_columns": info_triggered_update_columns,
     "routines": info_routines,
     "parameters": info_parameters,
     "pg_views": views.pg_views,
@@ -108,6 +110,8 @@ _SESSION_MAKERS: Final[dict[str, Maker]] = {
     "pg_cursors": views.pg_cursors,
     "pg_sequences": views.pg_sequences,
     "pg_settings": views.pg_settings,
+    "pg_timezone_abbrevs": views.pg_timezone_abbrevs,
+    "pg_timezone_names": views.pg_timezone_names,
     "pg_prepared_statements": views.pg_prepared_statements,
     **activity.MAKERS,
 }
@@ -131,6 +135,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         **roles.MAKERS,
         **extensions.MAKERS,
         **information_schema_acl.MAKERS,
+        **information_schema_types.MAKERS,
         **information_schema_usage.MAKERS,
         "pg_aggregate": lambda view: (*builtins.pg_aggregate(view), *stored_aggregates(builtins, view)),
         "pg_proc": lambda view: (*builtins.pg_proc(view), *stored_procs(view)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Final
 
 from txndb.sql.catalog.activity import AdvisoryLock, SessionState
@@ -54,6 +55,13 @@ def pg_stat_activity(view: View) -> Iterator[Row]:
             "query": one.query,
             "backend_type": "client backend",
         }
+
+
+def pg_stat_ssl(view: View) -> Iterator[Row]:
+    for one in view.info.survey.sessions:
+        if _may_watch(view, one):
+            serial = one.tls.get("client_serial")
+            yield {"pid": one.process_id, **one.tls, "client_serial": serial and Decimal(serial)}
 
 
 def pg_locks(view: View) -> Iterator[Row]:
@@ -129,5 +137,11 @@ def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
 
 MAKERS: Final[dict[str, Maker]] = {
     make.__name__: make
-    for make in (pg_stat_activity, pg_locks, pg_stat_progress_create_index, pg_stat_progress_basebackup)
+    for make in (
+        pg_stat_activity,
+        pg_stat_ssl,
+        pg_locks,
+        pg_stat_progress_create_index,
+        pg_stat_progress_basebackup,
+    )
 }

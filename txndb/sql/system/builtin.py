@@ -17,12 +17,15 @@ import msgspec
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
+    COLLATIONS,
     INDEX_METHODS,
+    PATTERN_CLASSES,
     PG_CATALOG_OID,
     ROOT_ROLE_ID,
     ArgumentDesc,
     SequenceDesc,
     TypeDesc,
+    recorded,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
@@ -361,6 +364,7 @@ class Builtins:
             "typtypmod": -1 if stored.domain_id else stored.typmod,
             "typdefault": default,
             "typdefaultbin": default,
+            **recorded(stored),
         }
 
 
@@ -441,6 +445,10 @@ def pg_opclass(view: View) -> Iterator[Row]:
     rows += [
         (oid, "gin", name, 0, type_oid, usual) for name, (oid, type_oid, usual) in INVERTED_CLASSES.items()
     ]
+    rows += [
+        (oid, "btree", name, 0, 1042 if "bpchar" in name else 25, False)
+        for name, oid in PATTERN_CLASSES.items()
+    ]
     for oid, method, name, family, type_oid, usual in rows:
         yield {
             "oid": oid,
@@ -493,17 +501,14 @@ def pg_tablespace(view: View) -> Iterator[Row]:
 
 def pg_collation(view: View) -> Iterator[Row]:
     """Text is compared by code point, whatever the collation is called."""
-    for oid, name, provider, locale in (
-        (100, "default", "d", None),
-        (950, "C", "c", "C"),
-        (951, "POSIX", "c", "POSIX"),
-    ):
+    for name, oid in COLLATIONS.items():
+        locale = {"default": None, "ucs_basic": "C"}.get(name, name)
         yield {
             "oid": oid,
             "collname": name,
             "collnamespace": PG_CATALOG_OID,
             "collowner": ROOT_ROLE_ID,
-            "collprovider": provider,
+            "collprovider": "c" if locale else "d",
             "collisdeterministic": True,
             "collencoding": -1,
             "collcollate": locale,

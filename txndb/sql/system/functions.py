@@ -19,7 +19,7 @@ from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, Sequen
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.readset import relations_of
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable, session_of
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.comments import comment_functions
@@ -43,6 +43,7 @@ from txndb.sql.system.statistics import statistics_functions
 from txndb.sql.system.triggers import trigger_definition
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import USER_TYPES, format_type
+from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
 
 _ANY: Final = 2276
@@ -448,7 +449,21 @@ def _publishable(context: CatalogContext, oid: int) -> bool | None:
 
 def _transaction_number(env: EvalContext) -> int:
     """Number the transaction by its start in microseconds, so that later ones are larger. This is not an xid."""
-    return env.now_us() + _EPOCH_2000_US
+    number = session_of(env).info.numbered = env.now_us() + _EPOCH_2000_US
+    return number
+
+
+def _assigned_number(env: EvalContext) -> int | None:
+    """Return the transaction's number if it has written, or has already been asked for its number."""
+    info, number = session_of(env).info, env.now_us() + _EPOCH_2000_US
+    txn = info.running and info.running.txn
+    return number if info.numbered == number or (txn and txn.writes) else None
+
+
+def _endpoint(side: str, part: int, context: CatalogContext) -> str | int | None:
+    """Return the address (0) or the port (1) of one side of the session's TCP connection."""
+    found = getattr(context.info.connection, side)
+    return found and (found[1] if part else parse_inet(found[0].partition("%")[0]))
 
 
 _COUNTED: Final = (
@@ -480,7 +495,10 @@ def _of_session() -> Rows:
     for name in ("txid_current", "pg_current_xact_id"):
         yield f(name, (), _INT8, _transaction_number, with_env=True)
     for name in ("txid_current_if_assigned", "pg_current_xact_id_if_assigned"):
-        yield f(name, (), _INT8, _nothing)
+        yield f(name, (), _INT8, _assigned_number, with_env=True)
+    yield f(
+        "pg_postmaster_start_time", (), 1184, lambda context: context.info.node_started_us - _EPOCH_2000_US
+    )
     yield f("pg_is_in_recovery", (), _BOOL, _constant(False))
     yield f("pg_my_temp_schema", (), _OID, _my_temporary)
     yield f("pg_is_other_temp_schema", (_OID,), _BOOL, _other_temporary)
@@ -495,10 +513,9 @@ def _of_session() -> Rows:
     yield f(
         "pg_client_encoding", (), _NAME, lambda context: _setting(context, "client_encoding", True) or "UTF8"
     )
-    for name in ("inet_server_addr", "inet_client_addr"):
-        yield f(name, (), _TEXT, _nothing)
-    for name in ("inet_server_port", "inet_client_port"):
-        yield f(name, (), _INT4, _nothing)
+    for side in ("client", "server"):
+        yield f(f"inet_{side}_addr", (), 869, partial(_endpoint, side, 0))
+        yield f(f"inet_{side}_port", (), _INT4, partial(_endpoint, side, 1))
     for name, result in (("regclass", _REGCLASS), ("regtype", _REGTYPE), ("regproc", _REGPROC)):
         yield f(f"to_{name}", (_TEXT,), result, _to_reg(name))
     yield f("to_regprocedure", (_TEXT,), 2202, _to_reg("regprocedure"))

@@ -1,6 +1,6 @@
 """information_schema: the SQL standard's view of the same catalog.
 
-System schemas are listed too, as in PostgreSQL; what is not supported (views, routines, domains) has no rows.
+System schemas are listed too, as in PostgreSQL.
 Reference: ISO/IEC 9075-11.
 """
 
@@ -11,11 +11,19 @@ from functools import lru_cache
 from typing import Any, Final
 
 from txndb.sql.binder.printing import definition_sql, view_sql
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, SequenceDesc, TableDesc, TypeDesc
-from txndb.sql.catalog.extensions import extension_schema
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.descriptors import (
+    COLLATIONS,
+    ArgumentDesc,
+    ColumnDesc,
+    IndexDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+)
+from txndb.sql.system.information_schema_usage import qualified_name
 from txndb.sql.system.objects import (
     ACTION_NAMES,
+    collation_of,
     default_text,
     indexes_of,
     schema_name,
@@ -23,6 +31,7 @@ from txndb.sql.system.objects import (
     sequence_type,
 )
 from txndb.sql.system.relations import Relation, Row, View
+from txndb.sql.system.routines import data_type_columns
 from txndb.sql.types.core import (
     BPCHAR,
     DATE,
@@ -31,12 +40,9 @@ from txndb.sql.types.core import (
     INTERVAL,
     NUMERIC,
     TEXT,
-    USER_TYPES,
     VARCHAR,
     find_type,
     format_type,
-    type_extension,
-    type_owner,
 )
 from txndb.sql.types.datetime.interval import fields_of
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
@@ -122,7 +128,7 @@ def _view_row(view: View, schema: str, name: str, text: str | None) -> Row:
     }
 
 
-def _sizes(type_oid: int, typmod: int) -> dict[str, Any]:
+def size_columns(type_oid: int, typmod: int) -> dict[str, Any]:
     """The columns that say how large values are."""
     if type_oid in (BPCHAR.oid, VARCHAR.oid):
         length = character_length(typmod)
@@ -148,6 +154,18 @@ def _sizes(type_oid: int, typmod: int) -> dict[str, Any]:
     return {}
 
 
+def collation_columns(view: View, column: ColumnDesc) -> Row:
+    """Return the columns that name a collation, unless it is the default."""
+    oid = collation_of(view.catalog, column)
+    for name in (name for name, known in COLLATIONS.items() if known == oid and name != "default"):
+        return {
+            "collation_catalog": view.info.database,
+            "collation_schema": "pg_catalog",
+            "collation_name": name,
+        }
+    return {}
+
+
 def _column_row(
     database: str, schema: str, table: str, name: str, number: int, type_oid: int, typmod: int
 ) -> dict[str, Any]:
@@ -160,7 +178,7 @@ def _column_row(
         "column_name": name,
         "ordinal_position": number,
         "data_type": "ARRAY" if array else "character" if type_oid == BPCHAR.oid else format_type(type_oid),
-        **_sizes(type_oid, typmod),
+        **size_columns(type_oid, typmod),
         "udt_catalog": database,
         "udt_schema": "pg_catalog",
         "udt_name": found.name if found is not None else None,
@@ -186,26 +204,13 @@ def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]
     ]
 
 
-def _stored_type(view: View, type_oid: int, domain_id: int = 0) -> dict[str, Any]:
-    """Return the fields that differ for a column of a user-defined type."""
-    domain = view.catalog.by_id(domain_id) if domain_id else None
-    if isinstance(domain, TypeDesc):
-        return {
-            "domain_catalog": view.info.database,
-            "domain_schema": schema_name(view, domain.schema_id),
-            "domain_name": domain.name,
-        }
-    if extension := type_extension(type_oid):
-        schema = extension_schema(CatalogContext(view.catalog, view.info), extension, "pg_catalog")
-        return {"data_type": "ARRAY" if type_oid % 2 else "USER-DEFINED", "udt_schema": schema}
-    stored = view.catalog.by_id(type_owner(type_oid)) if type_oid >= USER_TYPES else None
-    if not isinstance(stored, TypeDesc | TableDesc):
-        return {}
-    return {
-        "data_type": "ARRAY" if type_oid % 2 else "USER-DEFINED",
-        "udt_schema": schema_name(view, stored.schema_id),
-        "udt_name": "_" * (type_oid % 2) + stored.name,
-    }
+def _type_names(view: View, column: ColumnDesc) -> Row:
+    """Return the columns that name a column's type. A domain is shown beside its base type."""
+    domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
+    if not isinstance(domain, TypeDesc) or domain.base_oid != column.type_oid:
+        return data_type_columns(view, column)
+    base = ArgumentDesc("", domain.base_oid, domain.domain_id)
+    return {**qualified_name(view, "domain", domain), **data_type_columns(view, base)}
 
 
 def _identity(view: View, column: ColumnDesc) -> dict[str, Any]:
@@ -250,11 +255,12 @@ def info_columns(view: View) -> Iterator[Row]:
                 )
                 yield {
                     **row,
-                    **_stored_type(view, column.type_oid, column.domain_id),
+                    **_type_names(view, column),
                     "column_default": None
                     if column.generated or column.identity
                     else default_text(view.context, table, column),
                     **_identity(view, column),
+                    **collation_columns(view, column),
                     "is_nullable": "NO" if column.not_null else "YES",
                     "is_generated": "NEVER" if column.generated is None else "ALWAYS",
                     "generation_expression": column.generated and default_text(view.context, table, column),
@@ -272,7 +278,7 @@ def _view_columns(view: View) -> Iterator[Row]:
             )
             yield {
                 **row,
-                **_stored_type(view, kind),
+                **_type_names(view, column),
                 "is_nullable": "YES",
                 "is_updatable": "YES" if column.position in found.writable else "NO",
             }
@@ -296,11 +302,11 @@ def _numbers(index: IndexDesc) -> list[int]:
     return [position + 1 for position in index.columns]
 
 
-def _not_null_name(table: TableDesc, number: int) -> str:
+def _not_null_name(table: TableDesc | TypeDesc, number: int) -> str:
     return f"{table.schema_id}_{table.id}_{number}_not_null"
 
 
-def _constraint_row(view: View, table: TableDesc, name: str) -> dict[str, Any]:
+def _constraint_row(view: View, table: TableDesc | TypeDesc, name: str) -> dict[str, Any]:
     return {
         "constraint_catalog": view.info.database,
         "constraint_schema": schema_name(view, table.schema_id),
@@ -365,8 +371,10 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
 
 
 def info_check_constraints(view: View) -> Iterator[Row]:
-    """CHECK constraints and NOT NULL."""
-    for table in view.catalog.tables(view.info.database_id):
+    """The CHECK constraints of tables and domains, and NOT NULL."""
+    here = view.info.database_id
+    owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
+    for table in owners:
         for check in table.checks:
             yield {
                 **_constraint_row(view, table, check.name),
@@ -440,10 +448,10 @@ def info_sequences(view: View) -> Iterator[Row]:
             "numeric_precision_radix": 2,
             "numeric_scale": 0,
             "start_value": str(sequence.start),
-            "minimum_value": "1" if sequence.increment > 0 else str(-(2**63)),
+            "minimum_value": str(sequence.lowest),
             "maximum_value": str(sequence.max_value),
             "increment": str(sequence.increment),
-            "cycle_option": "NO",
+            "cycle_option": "YES" if sequence.cycle else "NO",
         }
 
 

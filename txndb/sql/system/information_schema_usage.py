@@ -12,7 +12,7 @@ from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Maker, Row, View
 
 
-def _names(view: View, prefix: str, found: Any, name: str = "") -> Row:
+def qualified_name(view: View, prefix: str, found: Any, name: str = "") -> Row:
     return {
         f"{prefix}_catalog": view.info.database,
         f"{prefix}_schema": schema_name(view, found.schema_id),
@@ -21,7 +21,7 @@ def _names(view: View, prefix: str, found: Any, name: str = "") -> Row:
 
 
 def _specific(view: View, prefix: str, function: FunctionDesc) -> Row:
-    return _names(view, prefix, function, f"{function.name}_{function.id}")
+    return qualified_name(view, prefix, function, f"{function.name}_{function.id}")
 
 
 def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
@@ -42,13 +42,13 @@ def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
                 or (isinstance(used, TableDesc) and used.query)
             ):
                 continue
-            row = dict(_names(view, "table" if kind == "routine" else "view", user))
+            row = dict(qualified_name(view, "table" if kind == "routine" else "view", user))
             if of_routines:
-                row = {**_specific(view, "specific", user), **_names(view, "routine", user)}
+                row = {**_specific(view, "specific", user), **qualified_name(view, "routine", user)}
             if isinstance(used, FunctionDesc):
                 row |= _specific(view, "routine" if of_routines else "specific", used)
             else:
-                row |= _names(view, "sequence" if kind == "sequence" else "table", used)
+                row |= qualified_name(view, "sequence" if kind == "sequence" else "table", used)
             names = {one.position: one.name for one in getattr(used, "columns", ())}
             yield row | {"column_name": names[position]} if kind == "column" else row
 
@@ -60,7 +60,7 @@ def _generated_columns(view: View) -> Iterator[Row]:
             if source.part == target.part == "column" and target.object_id == table.id:
                 names = {"column_name": table.column_at(target.key).name}
                 yield {
-                    **_names(view, "table", table),
+                    **qualified_name(view, "table", table),
                     **names,
                     "dependent_column": table.column_at(source.key).name,
                 }

@@ -16,8 +16,10 @@ from txndb.sql.catalog.acl.lists import acl_of
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import (
     ALWAYS_NULL,
+    COLLATIONS,
     FIRST_USER_ID,
     INDEX_METHODS,
+    PATTERN_CLASSES,
     PG_CATALOG_OID,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
@@ -30,12 +32,13 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     TypeDesc,
     ViewDesc,
+    recorded,
 )
 from txndb.sql.catalog.extensions import member_prefix, type_prefix
 from txndb.sql.catalog.inheritance import parent_index, parents_with_check, parents_with_column
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, quote_identifier
 from txndb.sql.catalog.signatures import argument_oid
-from txndb.sql.catalog.snapshot import Relation
+from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.parse.deparse import deparse_element
@@ -47,6 +50,7 @@ from txndb.sql.system.builtin import (
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
+from txndb.sql.types.text.strings import quote_literal
 
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
@@ -169,6 +173,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relreplident": "d",
             "relispopulated": table.populated,
             "relhasrules": bool(table.query),
+            **recorded(table),
         }
         for index, _ in indexes_of(table):
             yield {
@@ -178,6 +183,9 @@ def pg_class(view: View) -> Iterator[Row]:
                 "relowner": table.owner_id,
                 "relam": INDEX_METHODS[index.method],
                 "relnatts": len(index.columns),
+                "relpersistence": "t" if is_temporary(view, table) else "p",
+                **recorded(table, "relpersistence"),
+                **recorded(index, "rel"),
             }
     yield from _other_classes(view)
 
@@ -189,6 +197,7 @@ def _other_classes(view: View) -> Iterator[Row]:
             **_owned(view, sequence),
             "relnatts": 3,
             "relpersistence": "t" if is_temporary(view, sequence) else "p",
+            **recorded(sequence),
         }
     for found in view.catalog.views(view.info.database_id):
         yield {
@@ -252,6 +261,13 @@ def _declared(view: View, column: ColumnDesc) -> tuple[int, int]:
     return argument_oid(view.catalog, column), -1 if column.domain_id else column.typmod
 
 
+def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
+    """Return the oid of a column's collation: its own, its domain's or its type's. It is 0 if the type has none."""
+    domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
+    given = recorded(column).get("attcollation") or domain.get("typcollation")
+    return given or type_facts(column.type_oid).collation
+
+
 def pg_attribute(view: View) -> Iterator[Row]:
     """List the columns, including those of system relations and excluding hidden row ids."""
     for relation in view.relations:
@@ -278,6 +294,8 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     "attidentity": column.identity,
                     "attgenerated": "" if column.generated is None else "s",
                     "atthasmissing": column.missing is not None,
+                    "attcollation": collation_of(view.catalog, column),
+                    **recorded(column),
                 }
         yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
         for index, _ in indexes_of(table):
@@ -297,6 +315,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
                 **row,
                 "atthasdef": has_default(column),
                 "attacl": acl_texts(view, column.acl or None),
+                "attcollation": collation_of(view.catalog, column),
             }
     for sequence in view.catalog.sequences(view.info.database_id):
         for number, (name, type_oid) in enumerate(
@@ -339,10 +358,16 @@ def pg_attrdef(view: View) -> Iterator[Row]:
                 }
 
 
+def _key_option(table: TableDesc, index: IndexDesc, name: str, at: int) -> int:
+    """Return the oid of the collation or operator class that an index gives a column, or 0 for the default."""
+    oids = recorded(index).get(name)
+    return oids[at] if oids and type_facts(table.column_at(index.columns[at]).type_oid).collation else 0
+
+
 def pg_index(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for index, primary in indexes_of(table):
-            types = [table.column_at(p).type_oid for p in index.columns]
+            keys = list(enumerate(map(table.column_at, index.columns)))
             yield {
                 "indexrelid": index.id,
                 "indrelid": table.id,
@@ -363,9 +388,16 @@ def pg_index(view: View) -> Iterator[Row]:
                 if any(table.column_at(p).hidden for p in index.columns)
                 else None,
                 "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
-                "indcollation": [type_facts(t).collation for t in types],
+                "indcollation": [
+                    _key_option(table, index, "indcollation", at) or collation_of(view.catalog, key)
+                    for at, key in keys
+                ],
                 "indclass": [INVERTED_CLASSES[name][0] for name in index.opclasses]
-                or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
+                or [
+                    _key_option(table, index, "indclass", at) or OPERATOR_CLASS_BY_TYPE.get(key.type_oid, 0)
+                    for at, key in keys
+                ],
+                **recorded(index, "indis"),
                 "indoption": [
                     (3 if down else 0) ^ (2 if at in index.reversed_nulls else 0)
                     for at, down in enumerate(index.descending)
@@ -380,6 +412,7 @@ def index_definition(
     unique = "UNIQUE " if index.unique or (index.deferral and not index.operators) else ""
     keys = ", ".join(
         index_column(context, table, index, at, pretty)
+        + _key_options(context, table, index, at)
         + _class(context, index, at)
         + (" DESC" if down else "")
         + _nulls(index, at)
@@ -389,6 +422,7 @@ def index_definition(
     if index.include:
         names = ", ".join(quote_identifier(table.column_at(p).name) for p in index.include)
         distinct = f" INCLUDE ({names}){distinct}"
+    distinct += _with_clause(index)
     if index.where >= 0:
         distinct += f" WHERE {held_text(context, table, index.where, pretty)}"
     prefix = f"{quote_identifier(schema)}." if schema else ""
@@ -396,6 +430,24 @@ def index_definition(
     return (
         f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
     )
+
+
+def _with_clause(index: IndexDesc) -> str:
+    options = [one.split("=", 1) for one in recorded(index).get("reloptions", ())]
+    texts = [
+        f"{name}={text if quote_identifier(text) == text else quote_literal(text)}" for name, text in options
+    ]
+    return f" WITH ({', '.join(texts)})" if texts else ""
+
+
+def _key_options(context: CatalogContext, table: TableDesc, index: IndexDesc, at: int) -> str:
+    """Return an index column's COLLATE clause and pattern operator class, where they are not the defaults."""
+    collation, opclass = (_key_option(table, index, name, at) for name in ("indcollation", "indclass"))
+    usual = collation_of(context.catalog, table.column_at(index.columns[at]))
+    words = [
+        f" COLLATE {quote_identifier(name)}" for name, oid in COLLATIONS.items() if usual != oid == collation
+    ]
+    return "".join(words + [f" {name}" for name, oid in PATTERN_CLASSES.items() if oid == opclass])
 
 
 def _class(context: CatalogContext, index: IndexDesc, at: int) -> str:
@@ -572,6 +624,7 @@ def _exclusion_definition(context: CatalogContext, table: TableDesc, index: Inde
     text = f"EXCLUDE USING {index.method} ({keys})"
     if index.include:
         text += f" INCLUDE ({', '.join(quote_identifier(table.column_at(p).name) for p in index.include)})"
+    text += _with_clause(index)
     if index.where >= 0:
         text += f" WHERE ({held_text(context, table, index.where)})"
     return text + _DEFERRAL[index.deferral]
@@ -640,6 +693,7 @@ def pg_database(view: View) -> Iterator[Row]:
             "dattablespace": 1663,
             "datcollate": "C",
             "datctype": LOCALE,
+            **recorded(database),
         }
 
 

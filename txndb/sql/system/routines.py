@@ -9,8 +9,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.sql.binder.printing import body_statements, definition_sql
-from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, FunctionDesc
-from txndb.sql.catalog.extensions import type_prefix
+from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, ColumnDesc, FunctionDesc
+from txndb.sql.catalog.extensions import extension_schema, type_prefix
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
@@ -18,7 +18,7 @@ from txndb.sql.system.builtin import LANGUAGES, Builtins
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_extension, type_owner
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 _MODES: Final = {"i": "IN", "o": "OUT", "b": "INOUT", "v": "VARIADIC", "t": "OUT"}
@@ -95,14 +95,17 @@ def _specific(view: View, function: FunctionDesc) -> Row:
     }
 
 
-def _data_type(view: View, argument: ArgumentDesc, prefix: str = "") -> Row:
+def data_type_columns(view: View, argument: ArgumentDesc | ColumnDesc, prefix: str = "") -> Row:
     oid = argument_oid(view.catalog, argument)
     owner: Any = view.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
-    type_ = type_by_oid(oid)
+    type_, schema = type_by_oid(oid), schema_name(view, owner.schema_id) if owner else "pg_catalog"
+    if extension := type_extension(oid):
+        schema = extension_schema(CatalogContext(view.catalog, view.info), extension, schema)
+    array = type_.element and type_.category == "A"
     return {
-        "data_type": "ARRAY" if type_.element else "USER-DEFINED" if owner else format_type(oid),
+        "data_type": "ARRAY" if array else "USER-DEFINED" if owner or extension else format_type(oid),
         f"{prefix}udt_catalog": view.info.database,
-        f"{prefix}udt_schema": schema_name(view, owner.schema_id) if owner else "pg_catalog",
+        f"{prefix}udt_schema": schema,
         f"{prefix}udt_name": "_" * (oid % 2) + owner.name if owner else type_.name,
     }
 
@@ -111,7 +114,7 @@ def info_routines(view: View) -> Iterator[Row]:
     for f in view.catalog.functions(view.info.database_id):
         yield {
             **_specific(view, f),
-            **({} if f.procedure else _data_type(view, f.result, "type_")),
+            **({} if f.procedure else data_type_columns(view, f.result, "type_")),
             "routine_catalog": view.info.database,
             "routine_schema": schema_name(view, f.schema_id),
             "routine_name": f.name,
@@ -133,7 +136,7 @@ def info_parameters(view: View) -> Iterator[Row]:
         for number, argument in enumerate(function.arguments, 1):
             yield {
                 **_specific(view, function),
-                **_data_type(view, argument),
+                **data_type_columns(view, argument),
                 "ordinal_position": number,
                 "parameter_mode": _MODES[argument.mode.replace("v", "i")],
                 "is_result": "NO",

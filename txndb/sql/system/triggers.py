@@ -69,6 +69,15 @@ def _action(catalog: Catalog, trigger: TriggerDesc, path: Sequence[str]) -> str:
     return f"EXECUTE FUNCTION {name}({', '.join(map(quote_literal, trigger.arguments))})"
 
 
+def _trigger_names(view: View, owner: TableDesc | ViewDesc, trigger: TriggerDesc) -> Row:
+    return {
+        **dict.fromkeys(("trigger_catalog", "event_object_catalog"), view.info.database),
+        **dict.fromkeys(("trigger_schema", "event_object_schema"), schema_name(view, owner.schema_id)),
+        "trigger_name": trigger.name,
+        "event_object_table": owner.name,
+    }
+
+
 def info_triggers(view: View) -> Iterator[Row]:
     """Yield a row for each trigger event except TRUNCATE."""
     order: Counter[tuple[int, str, str, bool]] = Counter()
@@ -76,13 +85,8 @@ def info_triggers(view: View) -> Iterator[Row]:
         for event in (event for event in t.events if event != "TRUNCATE"):
             order[kind := (owner.id, event, t.timing, t.for_each_row)] += 1
             yield {
-                **dict.fromkeys(("trigger_catalog", "event_object_catalog"), view.info.database),
-                **dict.fromkeys(
-                    ("trigger_schema", "event_object_schema"), schema_name(view, owner.schema_id)
-                ),
-                "trigger_name": t.name,
+                **_trigger_names(view, owner, t),
                 "event_manipulation": event,
-                "event_object_table": owner.name,
                 "action_order": order[kind],
                 "action_condition": t.when and definition_sql(view.context, t.when, owner),
                 "action_statement": _action(view.catalog, t, ("public",)),
@@ -91,6 +95,12 @@ def info_triggers(view: View) -> Iterator[Row]:
                 "action_reference_old_table": t.old_table or None,
                 "action_reference_new_table": t.new_table or None,
             }
+
+
+def info_triggered_update_columns(view: View) -> Iterator[Row]:
+    for owner, t in _triggers(view):
+        for column in (column for column in owner.columns if column.position in t.columns):
+            yield {**_trigger_names(view, owner, t), "event_object_column": column.name}
 
 
 def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:

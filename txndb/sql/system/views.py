@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from txndb.encoding.values import Interval
 from txndb.sql.binder.printing import view_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID
+from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.system.objects import (
     index_definition,
     indexes_of,
     schema_name,
 )
 from txndb.sql.system.relations import Row, View
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+from txndb.sql.types.search.words import CONFIGURATIONS
+from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING, DAYLIGHT_SAVING
+from txndb.sql.types.zones import named_zones, zone_by_name
 
-_MEMORY: Final = re.compile(r"(\d+)(kB|MB|GB)\Z")
-_KILOBYTES: Final = {"kB": 1, "MB": 1 << 10, "GB": 1 << 20}
+_DEFAULT_PARSER: Final = 3722
 
 
 def pg_tables(view: View) -> Iterator[Row]:
@@ -134,19 +139,20 @@ def pg_settings(view: View) -> Iterator[Row]:
     parameters = view.info.parameters
     if parameters is None:
         return
-    for name, told, default, fixed in parameters.described():
-        memory = _MEMORY.match(told)
-        value = str(int(memory[1]) * _KILOBYTES[memory[2]]) if memory is not None else told
-        number = value.lstrip("-").isdigit()
-        switch = value in ("on", "off")
+    for key, one in SETTINGS.items():
+        value, default = parameters.described(key)
+        low, high = one.values if one.type in ("integer", "real") else (None, None)
         yield {
-            "name": name,
+            "name": one.name,
             "setting": value,
-            "unit": "kB" if memory is not None else "ms" if name.endswith("_timeout") else None,
-            "context": "internal" if fixed else "user",
-            "vartype": "bool" if switch else "integer" if number else "string",
-            "source": "default" if told == default else "session",
-            "boot_val": default,
+            "unit": one.unit or None,
+            "context": one.context[0],
+            "vartype": one.type,
+            "source": "default" if value == default else "session",
+            "min_val": low,
+            "max_val": high,
+            "enumvals": one.choices or None,
+            "boot_val": one.default,
             "reset_val": default,
             "pending_restart": False,
         }
@@ -174,5 +180,21 @@ def pg_cursors(view: View) -> Iterator[Row]:
 
 
 def pg_timezone_names(view: View) -> Iterator[Row]:
-    """The zone every server knows; named zones come from the host's database and are not listed."""
-    yield {"name": "UTC", "abbrev": "UTC", "is_dst": False}
+    """List the zones of the host's time zone database, as they are now."""
+    now = datetime.fromtimestamp(view.info.wall_us() // 1_000_000, UTC)
+    for zone in named_zones():
+        local = now.astimezone(zone)
+        offset = Interval(0, 0, (local.utcoffset() or timedelta()) // timedelta(microseconds=1))
+        yield {"name": zone.key, "abbrev": local.tzname(), "utc_offset": offset, "is_dst": bool(local.dst())}
+
+
+def pg_timezone_abbrevs(view: View) -> Iterator[Row]:
+    now_us = view.info.wall_us() - UNIX_EPOCH_US
+    for name in sorted({*ABBREVIATIONS, *CHANGING}):
+        offset = Interval(0, 0, zone_by_name(name).offset_at(now_us) * 1_000_000)
+        yield {"abbrev": name.upper(), "utc_offset": offset, "is_dst": name in DAYLIGHT_SAVING}
+
+
+def pg_ts_config(view: View) -> Iterator[Row]:
+    shared = {"cfgnamespace": PG_CATALOG_OID, "cfgowner": ROOT_ROLE_ID, "cfgparser": _DEFAULT_PARSER}
+    return ({"oid": oid, "cfgname": name, **shared} for oid, name in CONFIGURATIONS.items())

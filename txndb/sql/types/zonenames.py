@@ -85,3 +85,7 @@ ABBREVIATIONS: Final = {name: east * 60 for east, names in _BY_MINUTES_EAST.item
 """The abbreviations with a fixed offset, in seconds east."""
 CHANGING: Final = {name: zone for zone, names in _BY_ZONE.items() for name in names.split()}
 """The abbreviations whose offset has changed over the years, each with the zone that has its history."""
+_SUMMER: Final = """acdt acsst adt aedt aesst akdt almst awsst azost bdst brst bst cadt cdt cest cetdst chadt clst edt
+    eest eetdst egst fjst fnst idt kdt kgst lhdt mdt mest mesz metdst msd must ndt nzdt pdt pkst pmdt pyst sadt ulast
+    uyst uzst wadt wdt west wetdst wgst yekst"""
+DAYLIGHT_SAVING: Final = frozenset(_SUMMER.split())

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from io import BytesIO
 from typing import Final
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, available_timezones
 
 from txndb.errors import sql_error
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
@@ -131,6 +131,12 @@ def session_zone(name: str) -> Zone:
     """Resolve the TimeZone setting, in which CET is the zone with daylight saving time, not the abbreviation."""
     found = _iana(name.upper()) if name.lower() in ("cet", "eet", "met", "wet") else None
     return found or zone_by_name(name)
+
+
+@lru_cache(maxsize=1)
+def named_zones() -> list[ZoneInfo]:
+    """Return the zones of the host's time zone database, sorted by name."""
+    return [ZoneInfo(name) for name in sorted(available_timezones())]
 
 
 def _by_rule(name: str) -> Zone | None:

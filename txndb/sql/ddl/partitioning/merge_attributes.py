@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, copied
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
@@ -17,6 +17,7 @@ def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> Co
     """Return a column as a child inherits it. It draws from the sequence of a SERIAL, and has no identity."""
     default = None if column.identity else draft_of(c.catalog, column.default, parent)
     column = replace(column, default=default, generated=draft_of(c.catalog, column.generated, parent))
+    column = replace(column, recorded=copied(column.recorded, "attcollation", "attstorage", "attcompression"))
     return replace(column, missing=None, sequence_id=0, identity="", comment="", local=False, acl=())
 
 
@@ -76,6 +77,7 @@ def _with_own(
         not_null=handed.not_null or own.not_null,
         default=None if own.generated else own.default or handed.default,
         generated=handed.generated or own.generated,
+        recorded=handed.recorded,
     )
 
 

@@ -97,7 +97,7 @@ class AlterRecursion:
                 await self._apply_to_hierarchy(table, action)
             case ast.SetNotNull():
                 await self._set_not_null(table, action)
-            case ast.SetDefault():
+            case ast.SetDefault() | ast.SetColumnProperty(name="STATISTICS" | "STORAGE"):
                 await self._apply_to_hierarchy(table, action)
             case ast.RenameConstraint(old=name) if name in inheritable_checks(table):
                 self._must_own(table, name, parents_with_check)
@@ -245,4 +245,5 @@ def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
         column.name,
         ast.TypeName((type_by_oid(column.type_oid).name,)) if serial else written.type,
         tuple(said),
+        written.collation,
     )

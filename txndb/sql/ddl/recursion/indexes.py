@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied
 from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
 from txndb.sql.ddl.constraints import add_constraint, current_table
 from txndb.sql.ddl.context import DdlContext
@@ -21,12 +21,6 @@ from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.indexes import create_index
 from txndb.sql.ddl.lookup import schema_id_of
 from txndb.sql.parse import ast
-
-
-def _with_index(table: TableDesc, index: IndexDesc) -> TableDesc:
-    if index.id == table.primary.id:
-        return replace(table, primary=index)
-    return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
 
 
 def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
@@ -41,7 +35,7 @@ def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool)
             raise FeatureNotSupportedError(
                 "unique constraint on partitioned table must include all partitioning columns"
             )
-        table = _with_index(table, replace(index, stable_id=index.id, valid=not (only and table.child_ids)))
+        table = table.with_index(replace(index, stable_id=index.id, valid=not (only and table.child_ids)))
         c.apply([table])
 
 
@@ -113,8 +107,11 @@ async def clone_indexes(
         if (whole.valid or new) and _part_of(child, whole) is None:
             free = (one for one in child.named_indexes if one.valid and not one.parent_id)
             found = next((one for one in free if _can_attach(c, child, one, parent, whole)), None)
-            part = found or await _make_child_index(c, child, parent, whole)
-            c.apply([_with_index(current_table(c, child), replace(part, parent_id=whole.stable_id))])
+            part = found or replace(
+                await _make_child_index(c, child, parent, whole),
+                recorded=copied(whole.recorded, *INDEX_DEFINITION),
+            )
+            c.apply([current_table(c, child).with_index(replace(part, parent_id=whole.stable_id))])
 
 
 def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
@@ -140,12 +137,12 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
         raise sql_error("55000", message, detail="Each partition has one part, and each part one parent.")
     if not _can_attach(c, child, part, parent, whole):
         raise sql_error("42P17", message, detail="Their definitions differ.")
-    c.apply([_with_index(child, replace(part, parent_id=whole.stable_id))])
+    c.apply([child.with_index(replace(part, parent_id=whole.stable_id))])
     _validate(c, parent, whole)
 
 
 def _validate(c: DdlContext, table: TableDesc, whole: IndexDesc) -> None:
     if all((part := _part_of(child, whole)) and part.valid for child in children_of(c.catalog, table)):
-        c.apply([_with_index(table, replace(whole, valid=True))])
+        c.apply([table.with_index(replace(whole, valid=True))])
         if above := parent_index(c.catalog, table, whole):
             _validate(c, parents_of(c.catalog, table)[0], above)

@@ -6,7 +6,7 @@ from typing import Any, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, unsupported
+from txndb.sql.parse.actions.context import ParseContext, pairs_of, unsupported
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
@@ -26,7 +26,7 @@ def alter_table(
         if isinstance(action, ast.Attach) and (action.bound is None) != (kind == "INDEX"):
             raise ctx.fail(None)
         if ((renames or isinstance(action, ast.Attach | ast.Detach)) and len(actions) > 1) or (
-            kind == "INDEX" and not isinstance(action, ast.RenameTable | ast.NoAction | ast.Attach)
+            kind == "INDEX" and not isinstance(action, ast.RenameTable | ast.SetOptions | ast.Attach)
         ):
             raise ctx.fail(action.pos)
     return ast.AlterTable(table, tuple(actions), bool(if_exists), kind, pos=pos)
@@ -132,20 +132,40 @@ def drop_expression(ctx: ParseContext, pos: int, column: Token, if_exists: bool 
     return ast.DropExpression(column.value, bool(if_exists), pos=pos)
 
 
-def no_action(ctx: ParseContext, pos: int, column: Token, _value: object) -> ast.AlterAction:
-    return ast.NoAction(column.value, pos=pos)
+def options_change(
+    ctx: ParseContext, pos: int, word: Token, options: list[ast.StorageParameter]
+) -> ast.SetOptions:
+    if word.kind == "RESET" and any(option.value is not None for option in options):
+        raise sql_error("42601", "RESET must not include values for parameters")
+    return ast.SetOptions(None, pairs_of(options), word.kind == "RESET", pos=pos)
+
+
+def column_options_change(
+    ctx: ParseContext, pos: int, column: Token, change: ast.SetOptions
+) -> ast.SetOptions:
+    return ast.SetOptions(column.value, change.options, change.reset, pos=pos)
+
+
+def column_property(
+    ctx: ParseContext, pos: int, column: Token, word: Token, value: str | int | None
+) -> ast.AlterAction:
+    return ast.SetColumnProperty(column.value, word.kind, "default" if value is None else value, pos=pos)
+
+
+def set_persistence(ctx: ParseContext, pos: int, word: Token) -> ast.AlterAction:
+    return ast.SetPersistence(word.kind, pos=pos)
+
+
+def cluster_on(ctx: ParseContext, pos: int, index: str | None = None) -> ast.AlterAction:
+    return ast.ClusterOn(index, pos=pos)
+
+
+def replica_identity(ctx: ParseContext, pos: int, word: Token, index: str | None = None) -> ast.AlterAction:
+    return ast.ReplicaIdentity(word.kind, index, pos=pos)
 
 
 def unsupported_able(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
     unsupported("rules of tables are", pos)
-
-
-def replica_identity(ctx: ParseContext, pos: int, *_: object) -> None:
-    return None
-
-
-def no_table_action(ctx: ParseContext, pos: int, *_: object) -> ast.AlterAction:
-    return ast.NoAction(None, pos=pos)
 
 
 def alter_constraint(

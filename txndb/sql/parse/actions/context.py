@@ -28,3 +28,8 @@ class ParseContext:
 
 def unsupported(what: str, pos: int) -> NoReturn:
     raise FeatureNotSupportedError(f"{what} not supported yet", position=pos)
+
+
+def pairs_of(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str], ...]:
+    """Return the names and values of WITH (…). A name without a value means true."""
+    return tuple((option.name, "true" if option.value is None else option.value) for option in options or ())

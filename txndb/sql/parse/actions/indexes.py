@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import ParseContext, pairs_of
 from txndb.sql.parse.tokens import Token
 
 
@@ -25,8 +25,8 @@ def create_index(
     elements: list[ast.IndexElement],
     include: list[str] | None,
     nulls_distinct: bool | None,
-    _with: None,
-    _space: None,
+    options: list[ast.StorageParameter] | None,
+    tablespace: str | None,
     where: ast.Expr | None,
 ) -> ast.CreateIndex:
     return ast.CreateIndex(
@@ -40,6 +40,7 @@ def create_index(
         tuple(include or ()),
         where,
         nulls_distinct is not False,
+        ast.Storage(pairs_of(options), tablespace),
         pos=pos,
     )
 
@@ -94,6 +95,16 @@ def create_database(
     return ast.CreateDatabase(name.value, tuple(options or ()), bool(if_not_exists), pos=pos)
 
 
+def alter_database(
+    ctx: ParseContext, pos: int, name: str, options: list[ast.StorageParameter]
+) -> ast.AlterDatabase:
+    return ast.AlterDatabase(name, tuple(options), pos=pos)
+
+
+def word_connection_limit(ctx: ParseContext, pos: int) -> str:
+    return "connection_limit"
+
+
 def database_option(ctx: ParseContext, pos: int, name: str, value: str) -> ast.StorageParameter:
     return ast.StorageParameter(name, value, pos=pos)
 
@@ -122,11 +133,17 @@ def exclude(
     method: str | None,
     pairs: list[tuple[ast.IndexElement, str]],
     include: list[str] | None,
-    _with: None,
+    options: list[ast.StorageParameter] | None,
     where: ast.Expr | None,
 ) -> ast.Constraint:
     elements, operators = zip(*pairs, strict=True)
+    storage = ast.Storage(pairs_of(options))
     index = ast.CreateIndex(
-        ast.Name(()), elements, method=method or "btree", include=tuple(include or ()), where=where
+        ast.Name(()),
+        elements,
+        method=method or "btree",
+        include=tuple(include or ()),
+        where=where,
+        storage=storage,
     )
     return ast.Exclude(None, index, operators, pos=pos)

@@ -13,38 +13,8 @@ from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.tokens import Token
 
 
-def create_table_as(
-    ctx: ParseContext,
-    pos: int,
-    persistence: Any,
-    if_not_exists: bool | None,
-    name: ast.Name,
-    columns: list[str] | None,
-    on_commit: Any,
-    query: ast.Query,
-    with_data: bool | None,
-) -> ast.CreateTableAs:
-    return ast.CreateTableAs(
-        name,
-        query,
-        tuple(columns or ()),
-        bool(if_not_exists),
-        persistence or "PERMANENT",
-        with_data is not False,
-        on_commit or "",
-        pos=pos,
-    )
-
-
 def create_enum(ctx: ParseContext, pos: int, name: ast.Name, labels: list[str] | None) -> ast.CreateEnum:
     return ast.CreateEnum(name, tuple(labels or ()), pos=pos)
-
-
-def create_domain(
-    ctx: ParseContext, pos: int, name: ast.Name, type_: ast.TypeName, constraints: list[Any] | None
-) -> ast.CreateDomain:
-    found = [one for one in constraints or () if isinstance(one, ast.Constraint)]
-    return ast.CreateDomain(name, type_, tuple(found), pos=pos)
 
 
 def enum_before(ctx: ParseContext, pos: int, label: str) -> tuple[str, bool]:
@@ -110,24 +80,10 @@ def create_schema_of(ctx: ParseContext, pos: int, if_not_exists: bool | None, ro
     return ast.CreateSchema(None, bool(if_not_exists), role, pos=pos)
 
 
-def create_materialized(
-    ctx: ParseContext,
-    pos: int,
-    if_not_exists: bool | None,
-    name: ast.Name,
-    columns: list[str] | None,
-    _as: Token,
-    query: ast.Query,
-    with_data: bool | None,
-) -> ast.CreateView:
-    options: dict[str, Any] = {"if_not_exists": bool(if_not_exists), "with_data": with_data is not False}
-    return ast.CreateView(name, query, tuple(columns or ()), materialized=True, pos=pos, **options)
-
-
 def refresh(
-    ctx: ParseContext, pos: int, _concurrently: bool | None, name: ast.Name, with_data: bool | None
+    ctx: ParseContext, pos: int, concurrently: bool | None, name: ast.Name, with_data: bool | None
 ) -> ast.Refresh:
-    return ast.Refresh(name, with_data is not False, pos=pos)
+    return ast.Refresh(name, with_data is not False, bool(concurrently), pos=pos)
 
 
 def create_sequence(
@@ -306,14 +262,18 @@ def drop(
     ctx: ParseContext,
     pos: int,
     kind: Any,
-    _concurrently: bool | None,
+    concurrently: bool | None,
     if_exists: bool | None,
     names: list[ast.Name],
     cascade: bool | None,
 ) -> ast.Drop:
     if kind == "DATABASE" and (len(names) > 1 or len(names[0].parts) > 1 or cascade is not None):
         raise ctx.fail(None)
-    return ast.Drop(kind, tuple(names), bool(if_exists), bool(cascade), pos=pos)
+    if concurrently and kind != "INDEX":
+        raise ctx.fail(names[0].pos)
+    if concurrently and (cascade or len(names) > 1):
+        raise sql_error("0A000", "DROP INDEX CONCURRENTLY does not support CASCADE or multiple indexes")
+    return ast.Drop(kind, tuple(names), bool(if_exists), bool(cascade), bool(concurrently), pos=pos)
 
 
 def drop_kind(ctx: ParseContext, pos: int, word: Token) -> str:

@@ -105,7 +105,9 @@ def _body(ctx: ParseContext, text: Token) -> Body:
     return Body(text.value, pos=ctx.sql.find(text.value, text.start, text.end) + 1)
 
 
-def routine_body(ctx: ParseContext, pos: int, text: Token, _symbol: Token | None) -> RoutineOption:
+def routine_body(ctx: ParseContext, pos: int, text: Token, symbol: Token | None) -> RoutineOption:
+    if symbol is not None:
+        raise sql_error("0A000", "functions in a C library are not supported", position=pos)
     return RoutineOption("body", _body(ctx, text), pos=pos)
 
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any, NoReturn
 
+from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.tokens import Token
+from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
 
 
 def text_value(ctx: ParseContext, pos: int, token: Token) -> str:
@@ -58,8 +60,12 @@ def set_time_zone(ctx: ParseContext, pos: int, local: bool | None, zone: str | N
     return ast.SetParameter("timezone", () if zone is None else (zone,), bool(local), pos=pos)
 
 
-def zone_interval(ctx: ParseContext, pos: int, text: Token, _fields: str | None) -> str:
-    return text.value
+def zone_interval(ctx: ParseContext, pos: int, text: Token, fields: tuple[str, Any] | None) -> str:
+    """Return the interval as a number of hours east. Its text would be read as a POSIX zone, which counts west."""
+    span = parse_interval(text.value, fields_typmod(fields[0]) if fields else -1)
+    if span.months or span.days:
+        raise sql_error("22023", f'invalid value for parameter "TimeZone": "{text.value}"')
+    return f"{span.microseconds / 3_600_000_000:f}"
 
 
 def set_names(ctx: ParseContext, pos: int, local: bool | None, encoding: str | None) -> ast.SetParameter:

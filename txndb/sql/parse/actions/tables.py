@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import ParseContext, pairs_of
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.partitiontree import PartitionBy
 from txndb.sql.parse.tokens import Token
@@ -35,6 +35,7 @@ class TableOption(NamedTuple):
     pos: int = 0
     parents: tuple[ast.Name, ...] = ()
     partition_by: PartitionBy | None = None
+    method: str | None = None
 
 
 class Collation(NamedTuple):
@@ -111,6 +112,67 @@ def _constraints(items: list[Any]) -> tuple[ast.Constraint, ...]:
     return tuple(map(_with_attributes, made, given))
 
 
+def _storage(options: list[TableOption]) -> ast.Storage:
+    return ast.Storage(
+        pairs_of([p for o in options for p in o.parameters]),
+        next((o.tablespace for o in options if o.tablespace), None),
+        next((o.method for o in options if o.method), None),
+    )
+
+
+def create_table_as(
+    ctx: ParseContext,
+    pos: int,
+    persistence: Any,
+    if_not_exists: bool | None,
+    name: ast.Name,
+    columns: list[str] | None,
+    options: list[TableOption] | None,
+    query: ast.Query,
+    with_data: bool | None,
+) -> ast.CreateTableAs:
+    if any(o.parents or o.partition_by for o in options or ()):
+        raise ctx.fail(query.pos)
+    return ast.CreateTableAs(
+        name,
+        query,
+        tuple(columns or ()),
+        bool(if_not_exists),
+        persistence or "PERMANENT",
+        with_data is not False,
+        next((o.on_commit for o in options or () if o.on_commit), ""),
+        _storage(options or []),
+        pos=pos,
+    )
+
+
+def create_materialized(
+    ctx: ParseContext,
+    pos: int,
+    if_not_exists: bool | None,
+    name: ast.Name,
+    columns: list[str] | None,
+    options: list[TableOption] | None,
+    _as: Token,
+    query: ast.Query,
+    with_data: bool | None,
+) -> ast.CreateView:
+    if any(o.parents or o.partition_by or o.on_commit for o in options or ()):
+        raise ctx.fail(query.pos)
+    flags: dict[str, Any] = {"if_not_exists": bool(if_not_exists), "with_data": with_data is not False}
+    storage = _storage(options or [])
+    return ast.CreateView(
+        name, query, tuple(columns or ()), materialized=True, storage=storage, pos=pos, **flags
+    )
+
+
+def create_domain(
+    ctx: ParseContext, pos: int, name: ast.Name, type_: ast.TypeName, items: list[Any] | None
+) -> ast.CreateDomain:
+    constraints = tuple(one for one in items or () if isinstance(one, ast.Constraint))
+    return ast.CreateDomain(name, type_, constraints, _collation(items or []), pos=pos)
+
+
 def create_table(
     ctx: ParseContext,
     pos: int,
@@ -133,8 +195,7 @@ def create_table(
         constraints,
         bool(if_not_exists),
         persistence or "PERMANENT",
-        tuple(p for o in options for p in o.parameters),
-        next((o.tablespace for o in options if o.tablespace), None),
+        _storage(options),
         likes,
         next((o.on_commit for o in options if o.on_commit), ""),
         tuple(name for o in options for name in o.parents),
@@ -159,8 +220,12 @@ def option_with(ctx: ParseContext, pos: int, parameters: list[ast.StorageParamet
     return TableOption(parameters)
 
 
-def option_ignored(ctx: ParseContext, pos: int, *_: object) -> TableOption:
+def option_without_oids(ctx: ParseContext, pos: int) -> TableOption:
     return TableOption([])
+
+
+def option_using(ctx: ParseContext, pos: int, method: Token) -> TableOption:
+    return TableOption([], method=method.value)
 
 
 def option_on_commit(ctx: ParseContext, pos: int, act: str) -> TableOption:
@@ -189,14 +254,17 @@ def storage_parameter(
     return ast.StorageParameter(".".join(name), value, pos=pos)
 
 
+def _collation(items: list[Any]) -> ast.Name | None:
+    collations = [i.name for i in items if isinstance(i, Collation)]
+    if len(collations) > 1:
+        raise sql_error("42601", "multiple COLLATE clauses not allowed", position=collations[1].pos)
+    return collations[0] if collations else None
+
+
 def column_def(
     ctx: ParseContext, pos: int, name: Token, type_: ast.TypeName, items: list[Any] | None
 ) -> ast.ColumnDef:
-    collations = [i.name for i in items or () if isinstance(i, Collation)]
-    constraints = _constraints(items or [])
-    if len(collations) > 1:
-        raise sql_error("42601", "multiple COLLATE clauses not allowed", position=collations[1].pos)
-    return ast.ColumnDef(name.value, type_, constraints, collations[0] if collations else None, pos=pos)
+    return ast.ColumnDef(name.value, type_, _constraints(items or []), _collation(items or []), pos=pos)
 
 
 def column_collate(ctx: ParseContext, pos: int, name: ast.Name) -> Collation:
@@ -219,12 +287,14 @@ def default_value(ctx: ParseContext, pos: int, expr: ast.Expr) -> ast.Constraint
     return ast.DefaultValue(None, expr, pos=pos)
 
 
-def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, _with: None) -> ast.Constraint:
-    return ast.Unique(None, nulls_distinct=distinct is not False, pos=pos)
+def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, options: Any) -> ast.Constraint:
+    return ast.Unique(
+        None, nulls_distinct=distinct is not False, storage=ast.Storage(pairs_of(options)), pos=pos
+    )
 
 
-def column_primary(ctx: ParseContext, pos: int, _with: None) -> ast.Constraint:
-    return ast.PrimaryKey(None, pos=pos)
+def column_primary(ctx: ParseContext, pos: int, options: Any) -> ast.Constraint:
+    return ast.PrimaryKey(None, storage=ast.Storage(pairs_of(options)), pos=pos)
 
 
 def check(
@@ -376,15 +446,21 @@ def like_table(
 
 
 def table_primary_key(
-    ctx: ParseContext, pos: int, columns: list[str], _with: None, _space: None
+    ctx: ParseContext, pos: int, columns: list[str], options: Any, tablespace: str | None
 ) -> ast.Constraint:
-    return ast.PrimaryKey(None, tuple(columns), pos=pos)
+    return ast.PrimaryKey(None, tuple(columns), storage=ast.Storage(pairs_of(options), tablespace), pos=pos)
 
 
 def table_unique(
-    ctx: ParseContext, pos: int, distinct: bool | None, columns: list[str], _with: None, _space: None
+    ctx: ParseContext,
+    pos: int,
+    distinct: bool | None,
+    columns: list[str],
+    options: Any,
+    tablespace: str | None,
 ) -> ast.Constraint:
-    return ast.Unique(None, tuple(columns), distinct is not False, pos=pos)
+    storage = ast.Storage(pairs_of(options), tablespace)
+    return ast.Unique(None, tuple(columns), distinct is not False, storage=storage, pos=pos)
 
 
 def table_primary_index(ctx: ParseContext, pos: int, index: Token) -> ast.Constraint:

@@ -9,16 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
-from txndb.sql.parse.routinetree import (
-    AlterView,
-    SetViewOptions,
-)
+from txndb.sql.parse.actions.context import ParseContext, pairs_of
+from txndb.sql.parse.routinetree import AlterView
 from txndb.sql.parse.tokens import Token
-
-
-def _pairs(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str], ...]:
-    return tuple((option.name, option.value or "true") for option in options or ())
 
 
 def view_head(
@@ -35,7 +28,7 @@ def view_head(
         name,
         columns=tuple(columns or ()),
         or_replace=bool(or_replace),
-        options=_pairs(options),
+        options=pairs_of(options),
         persistence=persistence or "PERMANENT",
     )
 
@@ -49,7 +42,7 @@ def create_view(
     check: ast.StorageParameter | None,
 ) -> ast.CreateView:
     made = head(query, pos=pos)
-    return made if check is None else replace(made, options=made.options + _pairs([check]))
+    return made if check is None else replace(made, options=made.options + pairs_of([check]))
 
 
 def check_cascaded(ctx: ParseContext, pos: int) -> ast.StorageParameter:
@@ -66,9 +59,3 @@ def alter_view(
     if kind == "SCHEMA":
         raise ctx.fail(None)
     return AlterView(kind, name, action, bool(if_exists), pos=pos)
-
-
-def view_options_change(
-    ctx: ParseContext, pos: int, word: Token, options: list[ast.StorageParameter]
-) -> SetViewOptions:
-    return SetViewOptions(_pairs(options), word.kind == "RESET", pos=pos)

@@ -1,0 +1,112 @@
+"""The options and settings whose effects, warnings or version gates a comparison with PostgreSQL does not show."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sql.harness import Database, error_of, rows, run_async
+from txndb.errors import SqlError
+from txndb.sql.catalog.descriptors import encode_descriptor
+from txndb.versions import Since
+
+
+def database(version=Since.RECORDED_OPTIONS):
+    db = Database()
+    db.kv.version_in_use = version
+    return db
+
+
+async def warnings_of(session, sql):
+    session.notices.clear()
+    await session.execute(sql)
+    return [notice.message for notice in session.notices if notice.severity == "WARNING"]
+
+
+async def refusal(db, name, user):
+    with pytest.raises(SqlError) as caught:
+        await db.session(name, user)
+    return caught.value.code
+
+
+def test_a_database_limits_its_connections():
+    async def run():
+        db = database()
+        root = await db.session()
+        await root.execute("CREATE USER ann")
+        await root.execute("CREATE DATABASE x ALLOW_CONNECTIONS false CONNECTION LIMIT 1")
+        assert await refusal(db, "x", "root") == "55000"
+        ann = await db.session("defaultdb", "ann")
+        assert (await error_of(ann, "ALTER DATABASE x ALLOW_CONNECTIONS true")).code == "42501"
+        await root.execute("ALTER DATABASE x ALLOW_CONNECTIONS true")
+        first = await db.session("x", "ann")
+        assert await refusal(db, "x", "ann") == "53300"
+        await (await db.session("x", "root")).close()
+        await first.close()
+        await db.session("x", "ann")
+
+    run_async(run())
+
+
+def test_an_older_cluster_accepts_options_and_records_none():
+    async def run():
+        db = database(Since.RECORDED_OPTIONS - 1)
+        session = await db.session()
+        for sql in (
+            'CREATE UNLOGGED TABLE t (a serial PRIMARY KEY WITH (fillfactor = 50), b text COLLATE "C")',
+            "CREATE INDEX ON t (b text_pattern_ops) WITH (fillfactor = 70)",
+            "ALTER TABLE t SET (fillfactor = 70), REPLICA IDENTITY FULL, CLUSTER ON t_pkey, ALTER b SET STORAGE MAIN",
+        ):
+            await session.execute(sql)
+        assert len(await warnings_of(session, "CREATE DATABASE x ALLOW_CONNECTIONS false")) == 1
+        assert (await error_of(session, "ALTER DATABASE x CONNECTION LIMIT 1")).code == "0A000"
+        catalog = (await db.services.leases.acquire(None, db.kv.snapshot())).catalog
+        assert not any(b"recorded" in encode_descriptor(one) for one in catalog.descriptors.values())
+
+    run_async(run())
+
+
+@pytest.mark.parametrize(
+    ("sql", "reason"),
+    [
+        ("CREATE DATABASE x TEMPLATE template0 ENCODING 'LATIN1'", "every database uses UTF8"),
+        ("CREATE DATABASE x LOCALE 'de_DE.UTF-8'", "text is compared by code point"),
+        ("CREATE DATABASE x LOCALE_PROVIDER icu ICU_LOCALE 'de'", "text is compared by code point"),
+        ("CREATE DATABASE x OID 20000", "the database gets the next free oid"),
+        ("SET lc_monetary = 'de_DE.UTF-8'", "values are formatted as in the C locale"),
+        ("ALTER ROLE root SET lc_time = 'de_DE'", "values are formatted as in the C locale"),
+        ("CREATE DATABASE x ENCODING 'UTF8' LOCALE 'C.UTF-8'", ""),
+        ("SET lc_monetary = 'C'", ""),
+    ],
+)
+def test_a_misleading_option_warns(sql, reason):
+    async def run():
+        found = await warnings_of(await database().session(), sql)
+        assert [f"has no effect: {reason}" in message for message in found] == [True] * bool(reason)
+
+    run_async(run())
+
+
+def test_settings_show_what_is_in_effect():
+    async def run():
+        db = database()
+        session = await db.session()
+        assert len(await warnings_of(session, "SET password_encryption = md5")) == 1
+        assert await rows(session, "SHOW password_encryption") == [("scram-sha-256",)]
+        assert await rows(session, "SHOW max_connections") == [(str(db.kv.limits.connections),)]
+
+    run_async(run())
+
+
+def test_the_defaults_of_a_role_switch_checks_off():
+    async def run():
+        db = database()
+        root = await db.session()
+        await root.execute("ALTER ROLE root SET check_function_bodies = off")
+        await root.execute("ALTER ROLE root SET plpgsql.check_asserts = off")
+        sql = "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT a FROM nosuch'"
+        assert (await error_of(root, sql)).code == "42P01"
+        session = await db.session()
+        await session.execute(sql)
+        await session.execute("DO $$ BEGIN ASSERT false; END $$")
+
+    run_async(run())

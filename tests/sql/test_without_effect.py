@@ -1,0 +1,190 @@
+"""Nothing is accepted and silently dropped: what the code does not read is declared in `without_effect.toml`.
+
+With TXNDB_REWRITE_GOLDEN=1 in the environment, the page that lists the declarations is generated again.
+"""
+
+from __future__ import annotations
+
+import ast
+import fnmatch
+import os
+import re
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+from tests.goldenlib import REWRITE_VARIABLE
+from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.without_effect import declarations
+from txndb.sql.parse.actions.index import ACTIONS
+from txndb.sql.parse.querytree import Node
+from txndb.sql.session.settings import AUTHORIZATION, ROLE
+from txndb.sql.system import system_schemas
+from txndb.sql.system.functions import catalog_functions
+
+ROOT = Path(__file__).parents[2]
+SQL = ROOT / "txndb/sql"
+PAGE = ROOT / "docs/without-effect.md"
+INTRODUCTION = """# Accepted without effect
+
+txndb accepts these options and settings so that schemas, dumps and clients written for PostgreSQL work, but they do not
+change what it does. Where relying on one would lead to wrong results, the statement sends a WARNING. The catalog
+records options from cluster version 5 on.
+
+This page is generated from [`without_effect.toml`](../txndb/sql/catalog/without_effect.toml) by
+`TXNDB_REWRITE_GOLDEN=1 pytest tests/sql/test_without_effect.py`.
+"""
+SECTIONS = {
+    "definitions": "Options of objects",
+    "statements": "Options of statements",
+    "settings": "Settings",
+    "catalog": "System relations and functions",
+}
+
+NOISE = {
+    # the key words that select the rule, and optional words such as WORK
+    *(
+        "_as",
+        "_at",
+        "_between",
+        "_close",
+        "_first",
+        "_from",
+        "_if",
+        "_in",
+        "_is",
+        "_lateral",
+        "_not",
+        "_noun",
+    ),
+    *("_op", "_open", "_rows", "_similar", "_star", "_to", "_verb", "_view", "_word"),
+    # these raise an error
+    *("unsupported_able._", "unsupported_from_current._", "unsupported_trigger_from._"),
+    # the rule of the argument has checked it, or the action reads the source text instead
+    *("copy_query._source", "copy_table._source", "return_body._value"),
+    # PostgreSQL ignores these too, or nothing can depend on the object
+    *("add_attribute._cascade", "rename_attribute._cascade", "retype_attribute._cascade", "revoke_role._"),
+    *("default_revoke._cascade", "drop_policy._cascade", "drop_statistics._cascade", "drop_trigger._cascade"),
+    *("trigger_call._kind", "type_array_word.bound", "array_bound"),
+    # RESTORE always takes the latest backup of a location
+    "restore._latest",
+    # the action of rules that mean "none"
+    "none._ignored",
+}
+"""The arguments of parser actions that have no meaning of their own, by name or as action.name."""
+INFORMATIVE = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}
+"""The settings that cannot be changed."""
+
+
+def declared(kind: str) -> list[str]:
+    return [
+        name for section in declarations().values() for one in section.values() for name in one.get(kind, ())
+    ]
+
+
+@cache
+def modules() -> dict[Path, ast.Module]:
+    return {path: ast.parse(path.read_text("utf-8")) for path in SQL.rglob("*.py")}
+
+
+def dropped_by_the_parser() -> Iterator[str]:
+    """Yield the arguments that an action does not use, and the rules whose values go to the action `none`."""
+    for path, module in modules().items():
+        for node in module.body if path.parent.name == "actions" else ():
+            if isinstance(node, ast.FunctionDef) and node.name in ACTIONS:
+                used = {one.id for one in ast.walk(node) if isinstance(one, ast.Name)}
+                given = [one.arg for one in (*node.args.args[2:], node.args.vararg) if one]
+                yield from (f"{node.name}.{name}" for name in given if name not in used)
+    for rule, body in re.findall(
+        r"^\??(\w+):(.*(?:\n +\|.*)*)", (SQL / "parse/grammar.lark").read_text(), re.M
+    ):
+        for alternative in body.split("|"):
+            if alternative.strip().endswith("-> none") and re.search(
+                r"\w", re.sub(r'"[^"]*"|-> none', "", alternative)
+            ):
+                yield rule
+
+
+def words_in(node: ast.AST) -> tuple[set[str], set[str]]:
+    """Return the names that a piece of code mentions, and the fields that it reads."""
+    names, fields = set(), set()
+    for one in ast.walk(node):
+        if isinstance(one, ast.Name):
+            names.add(one.id)
+        elif isinstance(one, ast.Attribute):
+            fields.add(one.attr)
+        elif isinstance(one, ast.MatchClass):
+            fields.update(one.kwd_attrs)
+        elif isinstance(one, ast.Call) and getattr(one.func, "id", "") == "getattr":
+            fields.add(getattr(one.args[1], "value", ""))
+    return names | fields, fields
+
+
+def subclasses(base: type) -> Iterator[type]:
+    for one in base.__subclasses__():
+        yield one
+        yield from subclasses(one)
+
+
+def dropped_after_parsing() -> Iterator[str]:
+    """Yield the fields of syntax nodes that nothing outside the parser reads.
+
+    Types are not inferred. A statement's field counts as read if a function or class that names the statement's class
+    reads a field of that name. Any other node's field counts as read if any code reads a field of that name.
+    """
+    outside = [module for path, module in modules().items() if SQL / "parse" not in path.parents]
+    readers = [words_in(definition) for module in outside for definition in module.body]
+    anywhere = set().union(*(fields for _, fields in readers))
+    for node in subclasses(Node):
+        read = anywhere
+        if node.__base__.__name__ == "Statement":
+            read = set().union(*(fields for names, fields in readers if node.__name__ in names))
+        yield from (f"{node.__name__}.{name}" for name in node.__annotations__ if name not in read)
+
+
+def test_every_option_of_the_syntax_is_read_or_declared() -> None:
+    dropped = {*dropped_by_the_parser(), *dropped_after_parsing()}
+    meaningful = {name for name in dropped - NOISE if name.partition(".")[2] not in NOISE}
+    assert meaningful == set(declared("syntax"))
+
+
+def test_every_setting_is_read_or_declared() -> None:
+    texts = {
+        node.value.lower()
+        for path, module in modules().items()
+        if SQL / "parse" not in path.parents
+        for call in ast.walk(module)
+        if isinstance(call, ast.Call)
+        and re.search(r"\b(get|show)$", getattr(call.func, "attr", getattr(call.func, "id", "")))
+        for node in call.args
+        if isinstance(node, ast.Constant) and isinstance(node.value, str)
+    }
+    listed = {name for pattern in declared("settings") for name in fnmatch.filter(SETTINGS, pattern)}
+    assert set(SETTINGS) - texts - INFORMATIVE - {ROLE, AUTHORIZATION, "transaction_isolation"} == listed
+
+
+def test_the_declared_names_exist() -> None:
+    known = {
+        "settings": list(SETTINGS),
+        "relations": [table.name for table in system_schemas().tables()],
+        "functions": [function.name for function in catalog_functions()],
+    }
+    assert [
+        one for kind, names in known.items() for one in declared(kind) if not fnmatch.filter(names, one)
+    ] == []
+
+
+def test_the_page_is_current() -> None:
+    lines = [INTRODUCTION]
+    for section, things in declarations().items():
+        lines += [f"## {SECTIONS[section]}\n", "| what | what happens | WARNING |", "|---|---|---|"]
+        for one in things.values():
+            names = ", ".join(
+                f"`{name}`" for kind in ("settings", "relations", "functions") for name in one.get(kind, ())
+            )
+            what = f"{one.get('what', '')} {names}".strip()
+            lines.append(f"| {what} | {one['instead']} | {'yes' if 'warning' in one else 'no'} |")
+        lines.append("")
+    if os.environ.get(REWRITE_VARIABLE) == "1":
+        PAGE.write_text("\n".join(lines), "utf-8")
+    assert PAGE.read_text("utf-8") == "\n".join(lines)

@@ -1,0 +1,100 @@
+"""The actions of ALTER TABLE and ALTER INDEX that change recorded options (see `options`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.ddl.columns import column_of, with_column
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.foreign_keys import in_temporary_schema
+from txndb.sql.ddl.options import record, with_parameters, with_persistence
+from txndb.sql.parse import ast
+from txndb.sql.system.builtin import type_facts
+
+_STATISTICS_MAX: Final = 10_000
+_LETTERS: Final = {
+    "STORAGE": {"plain": "p", "external": "e", "extended": "x", "main": "m"},
+    "COMPRESSION": {"default": "", "pglz": "p", "lz4": "l"},
+}
+
+
+async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -> TableDesc:
+    if action.column is None:
+        return with_parameters(c, table, action)
+    return with_column(table, with_parameters(c, column_of(table, action.column), action))
+
+
+async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetColumnProperty) -> TableDesc:
+    column, value = column_of(table, action.column), action.value
+    if isinstance(value, int):
+        if value < -1:
+            raise sql_error("22023", f"statistics target {value} is too low")
+        if value > _STATISTICS_MAX:
+            c.warn(f"lowering statistics target to {_STATISTICS_MAX}", "22023")
+        return with_column(table, record(c, column, attstattarget=min(value, _STATISTICS_MAX)))
+    letter = _LETTERS[action.name].get(value)
+    if letter is None:
+        raise sql_error("22023", f'invalid {action.name.lower()} "{value}"')
+    if value not in ("plain", "default") and type_facts(column.type_oid).storage == "p":
+        raise FeatureNotSupportedError(
+            f'the type of column "{column.name}" does not support {action.name} {value}'
+        )
+    return with_column(table, record(c, column, **{f"att{action.name.lower()}": letter}))
+
+
+async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersistence) -> TableDesc:
+    """Run SET LOGGED or SET UNLOGGED. A logged table must not reference an unlogged one."""
+    if table.query:
+        raise sql_error("42809", f'"{table.name}" is not a table')
+    unlogged = action.persistence == "UNLOGGED"
+    referenced = [table_of(c.catalog, key.table_id) for key in table.foreign_keys]
+    if in_temporary_schema(c, table):
+        raise sql_error(
+            "42P16", f'cannot change logged status of table "{table.name}" because it is temporary'
+        )
+    for other in c.catalog.referencing(table.id) if unlogged else referenced:
+        if other.id != table.id and is_unlogged(other) != unlogged != is_unlogged(table):
+            message = f'could not change table "{table.name}" because of a foreign key with "{other.name}"'
+            raise sql_error("42P16", message)
+    if table.strategy:
+        return table  # as in PostgreSQL 15
+    owned = (one for one in c.catalog.dependents(table.id) if isinstance(one, SequenceDesc))
+    c.apply([with_persistence(c, one, action.persistence) for one in owned])
+    return with_persistence(c, table, action.persistence)
+
+
+async def cluster_on(c: DdlContext, table: TableDesc, action: ast.ClusterOn) -> TableDesc:
+    index = _index(table, action.index)
+    if table.strategy or (index and (index.where >= 0 or index.method not in ("btree", "gist"))):
+        raise FeatureNotSupportedError(f'cannot cluster "{table.name}" on this index')
+    return _with_mark(c, table, index, "indisclustered")
+
+
+async def replica_identity(c: DdlContext, table: TableDesc, action: ast.ReplicaIdentity) -> TableDesc:
+    if index := _index(table, action.index):
+        message = f'cannot use index "{index.name}" as replica identity'
+        columns = [table.column_at(position) for position in index.columns]
+        if not (index.unique or index.deferral) or index.operators:
+            raise sql_error("42809", message, detail="It is not unique.")
+        if index.deferral or index.where >= 0 or any(column.hidden for column in columns):
+            raise sql_error("0A000", message, detail="It is deferrable or partial, or has an expression.")
+        if not all(column.not_null for column in columns):
+            raise sql_error("42809", message, detail="One of its columns is nullable.")
+    return record(c, _with_mark(c, table, index, "indisreplident"), relreplident=action.kind[0].lower())
+
+
+def _index(table: TableDesc, name: str | None) -> IndexDesc | None:
+    found = next((index for index in table.named_indexes if index.name == name), None)
+    if found is None and name is not None:
+        raise sql_error("42704", f'index "{name}" for table "{table.name}" does not exist')
+    return found
+
+
+def _with_mark(c: DdlContext, table: TableDesc, chosen: IndexDesc | None, mark: str) -> TableDesc:
+    """Return the table with a mark recorded for the chosen index, and removed from the others."""
+    for index in table.named_indexes:
+        table = table.with_index(record(c, index, **{mark: index is chosen or None}))
+    return table

@@ -1,0 +1,132 @@
+"""CREATE DATABASE, and ALTER DATABASE of its options."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
+from txndb.sql.catalog.parameters import boolean, locale_encoding
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.catalog.without_effect import warning
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.options import check_tablespace, record
+from txndb.sql.ddl.roles import find_role
+from txndb.sql.parse import ast
+from txndb.sql.parse.keywords import words
+from txndb.sql.types.encodings import find_encoding
+from txndb.versions import Since
+
+_ALTERABLE: Final = frozenset(("allow_connections", "connection_limit", "is_template"))
+_OPTIONS: Final = _ALTERABLE | words(
+    """owner template encoding locale lc_collate lc_ctype icu_locale locale_provider collation_version tablespace oid
+    strategy"""
+)
+_CHOICES: Final = {"strategy": ("wal_log", "file_copy"), "locale_provider": ("libc", "icu")}
+_CLIENT_ENCODINGS: Final = words("BIG5 GB18030 GBK JOHAB SHIFT_JIS_2004 SJIS UHC")
+_UTF8_NUMBER: Final = "6"
+
+
+def _given(options: Sequence[ast.StorageParameter], known: frozenset[str]) -> dict[str, str]:
+    """Return the options by name, without those that are DEFAULT."""
+    for at, option in enumerate(options):
+        if option.name not in known:
+            raise sql_error("42601", f'option "{option.name}" not recognized', position=option.pos)
+        if any(other.name == option.name for other in options[:at]):
+            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
+    return {option.name: option.value for option in options if option.value is not None}
+
+
+async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
+    given = _given(node.options, _OPTIONS)
+    if c.catalog.database(node.name) is not None:
+        if node.if_not_exists:
+            c.note(f'database "{node.name}" already exists, skipping', "42P04")
+            return "CREATE DATABASE"
+        raise sql_error("42P04", f'database "{node.name}" already exists')
+    role = find_role(c, given.get("owner", ""))
+    c.acl_checker.must_be_member(role)
+    template = c.catalog.database(name := given.get("template", "template1"))
+    if template is None and name not in ("template0", "template1"):
+        raise sql_error("3D000", f'template database "{name}" does not exist')
+    contents = c.catalog.dependents(template.id) if template else []
+    extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
+    if len(extensions) < len(contents):
+        hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
+        raise sql_error("0A000", "copying a template database is not supported", hint=hint)
+    check_tablespace(given.get("tablespace"))
+    for name, choices in _CHOICES.items():
+        if given.get(name, choices[0]).lower() not in choices:
+            raise sql_error("22023" if name == "strategy" else "42P17", f'invalid {name} "{given[name]}"')
+    if "oid" in given:
+        c.warn(warning("definitions", "oid", "OID"))
+    made = DatabaseDesc(await allocate_ids(c.kv, 1 + len(extensions)), node.name, role.id)
+    c.apply([_with_access(c, _with_locale(c, made, given), given)])
+    c.apply(
+        [
+            replace(one, id=at, database_id=made.id, listed=False)
+            for at, one in enumerate(extensions, made.id + 1)
+        ]
+    )
+    return "CREATE DATABASE"
+
+
+def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
+    """Check the encoding and the locale, and warn where they differ from those that every database has."""
+    name = given.get("encoding", _UTF8_NUMBER)
+    encoding = find_encoding("UTF8" if name == _UTF8_NUMBER else name)
+    if encoding is None or encoding.name in _CLIENT_ENCODINGS:
+        raise sql_error("42704", f"{name} is not a valid encoding name")
+    collate, ctype = (given.get(part, given.get("locale")) for part in ("lc_collate", "lc_ctype"))
+    for locale in filter(None, (collate, ctype)):
+        if locale_encoding(locale) is None:
+            raise sql_error("42809", f'invalid locale name: "{locale}"')
+        if locale_encoding(locale) not in ("", encoding.name):
+            raise sql_error("22023", f'encoding "{encoding.name}" does not match locale "{locale}"')
+    ordering = given.get("icu_locale") or collate or "C"
+    if ordering.partition(".")[0] not in ("C", "POSIX"):
+        c.warn(warning("definitions", "locale", f'locale "{ordering}"'))
+    if encoding.name == "UTF8":
+        return record(c, database, datcollate=collate or None, datctype=ctype or None)
+    if given.get("template") != "template0":
+        message = f"new encoding ({encoding.name}) is incompatible with the encoding of the template database (UTF8)"
+        raise sql_error("22023", message)
+    c.warn(warning("definitions", "encoding", f"ENCODING {encoding.name}"))
+    return database
+
+
+def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
+    """Apply the options that ALTER DATABASE can change too."""
+    for name, column in (("allow_connections", "datallowconn"), ("is_template", "datistemplate")):
+        if name in given:
+            if boolean(given[name]) is None:
+                raise sql_error("42601", f"{name} requires a Boolean value")
+            database = record(c, database, **{column: boolean(given[name])})
+    if (limit := given.get("connection_limit")) is not None:
+        if not limit.removeprefix("-").isdecimal() or len(limit) > 10 or int(limit) >= 2**31:
+            raise sql_error("42601", "connection_limit requires an integer value")
+        if int(limit) < -1:
+            raise sql_error("22023", f"invalid connection limit: {limit}")
+        database = record(c, database, datconnlimit=int(limit))
+    if c.kv.version_in_use < Since.RECORDED_OPTIONS:
+        for name in sorted(given.keys() & _ALTERABLE):
+            c.warn(f"{name.upper()} has no effect before all members of the cluster run this release")
+    return database
+
+
+async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
+    c.needs("changes of a database's options", node.pos, Since.RECORDED_OPTIONS)
+    defaults = {"allow_connections": "true", "connection_limit": "-1", "is_template": "false"}
+    given = _given(node.options, _ALTERABLE)
+    given = {option.name: given.get(option.name, defaults[option.name]) for option in node.options}
+    database = c.catalog.database(node.name)
+    if database is None:
+        raise sql_error("3D000", f'database "{node.name}" does not exist')
+    c.acl_checker.must_own(database)
+    if database.id == c.info.database_id and boolean(given.get("allow_connections", "")) is False:
+        raise sql_error("22023", "cannot disallow connections for current database")
+    c.apply([_with_access(c, database, given)])
+    return "ALTER DATABASE"

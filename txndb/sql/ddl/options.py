@@ -1,0 +1,118 @@
+"""Options that are validated as PostgreSQL does and recorded for the catalog, but that change no behavior."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.descriptors import (
+    COLLATIONS,
+    INDEX_METHODS,
+    PATTERN_CLASSES,
+    ColumnDesc,
+    DatabaseDesc,
+    IndexDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    recorded,
+)
+from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.parse import ast
+from txndb.sql.types.core import element_of, type_by_oid
+from txndb.versions import Since
+
+T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, DatabaseDesc)
+
+
+def record(c: DdlContext, desc: T, **values: Any) -> T:
+    """Return the descriptor with these values recorded. None removes a value. An older cluster records nothing."""
+    if c.kv.version_in_use < Since.RECORDED_OPTIONS:
+        return desc
+    merged = dict(desc.recorded) | values
+    return replace(desc, recorded=tuple(sorted(item for item in merged.items() if item[1] is not None)))
+
+
+def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
+    """Set or reset the storage parameters of a table, an index or a column."""
+    kind = desc.method if isinstance(desc, IndexDesc) else "heap" if isinstance(desc, TableDesc) else "column"
+    field = "attoptions" if kind == "column" else "reloptions"
+    names = [name for name, _ in change.options]
+    options = [one for one in recorded(desc).get(field, ()) if one.partition("=")[0] not in names]
+    for qualified, value in () if change.reset else change.options:
+        namespace, _, name = qualified.rpartition(".")
+        if namespace and (namespace, kind) != ("toast", "heap"):
+            raise sql_error("22023", f'unrecognized parameter namespace "{namespace}"')
+        if (qualified, kind) == ("oids", "heap") and boolean(value) is not None:
+            if boolean(value):
+                raise FeatureNotSupportedError("tables declared WITH OIDS are not supported")
+            continue
+        found = STORAGE_PARAMETERS.get(name)
+        partitioned = isinstance(desc, TableDesc) and desc.strategy and not namespace
+        if found is None or (namespace or kind) not in found.context or partitioned:
+            raise sql_error("22023", f'unrecognized parameter "{name}"')
+        if names.count(qualified) > 1:
+            raise sql_error("22023", f'parameter "{name}" specified more than once')
+        found.parse(value)
+        if not namespace:
+            options.append(f"{name}={value}")
+    return record(c, desc, **{field: tuple(options) or None})
+
+
+def check_tablespace(name: str | None) -> None:
+    if name == "pg_global":
+        raise sql_error("22023", "only shared relations can be placed in pg_global tablespace")
+    if name not in (None, "pg_default"):
+        raise sql_error("42704", f'tablespace "{name}" does not exist')
+
+
+def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
+    """Apply the USING, WITH and TABLESPACE clauses of a new table or index."""
+    check_tablespace(storage.tablespace)
+    if storage.method and isinstance(desc, TableDesc) and desc.strategy:
+        raise FeatureNotSupportedError("a partitioned table cannot have a table access method")
+    if storage.method in (*INDEX_METHODS, "spgist"):
+        raise sql_error("55000", f'access method "{storage.method}" is not of type TABLE')
+    if storage.method not in (None, "heap"):
+        raise sql_error("42704", f'access method "{storage.method}" does not exist')
+    return with_parameters(c, desc, ast.SetOptions(None, storage.options)) if storage.options else desc
+
+
+def with_persistence(c: DdlContext, desc: T, persistence: str) -> T:
+    return record(c, desc, relpersistence="u" if persistence == "UNLOGGED" else None)
+
+
+def collation_oid(collation: ast.Name | None, type_oid: int, *, located: bool = True) -> int | None:
+    """Resolve a COLLATE clause for a type. Only text has collations, and only those that are equivalent to "C"."""
+    if collation is None:
+        return None
+    type_, position = type_by_oid(type_oid), collation.pos * located
+    if collation.name not in COLLATIONS:
+        message = f'collation "{collation}" for encoding "UTF8" does not exist'
+        raise sql_error("42704", message, position=position)
+    if (element_of(type_) or type_).category != "S":
+        raise sql_error("42804", f"collations are not supported by type {type_}", position=position)
+    return COLLATIONS[collation.name]
+
+
+def with_collation(c: DdlContext, column: ColumnDesc, collation: ast.Name | None) -> ColumnDesc:
+    return record(c, column, attcollation=collation_oid(collation, column.type_oid))
+
+
+def with_key_options(
+    c: DdlContext, table: TableDesc, index: IndexDesc, elements: Sequence[ast.IndexElement]
+) -> IndexDesc:
+    """Record the collations and pattern operator classes of an index's columns, with 0 for a default."""
+    collations, classes = [], []
+    for element, column in zip(elements, map(table.column_at, index.columns), strict=True):
+        name = element.expr.collation if isinstance(element.expr, ast.Collate) else None
+        collations.append(collation_oid(name, column.type_oid, located=False) or 0)
+        classes.append(PATTERN_CLASSES.get(element.opclass, 0))
+        if classes[-1] and (type_ := type_by_oid(column.type_oid)).category != "S":
+            raise sql_error("42804", f'operator class "{element.opclass}" does not accept data type {type_}')
+    given = {"indcollation": collations, "indclass": classes}
+    return record(c, index, **{name: tuple(oids) for name, oids in given.items() if any(oids)})
