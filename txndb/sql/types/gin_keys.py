@@ -20,7 +20,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from txndb.encoding.keys import encode_decimal, encode_key, encode_str
-from txndb.sql.types.core import JSONB, TEXT_OIDS, SqlType, type_by_oid
+from txndb.sql.types.core import CITEXT, JSONB, TEXT_OIDS, SqlType, type_by_oid
 from txndb.sql.types.json.text import load
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.ordering import elements, key_form
@@ -48,7 +48,7 @@ def classes_of(type_: SqlType) -> tuple[str, ...]:
         return ("tsvector_ops",)
     if type_.oid == JSONB.oid:
         return ("jsonb_ops", "jsonb_path_ops")
-    return ("", "gin_trgm_ops") if type_.oid in TEXT_OIDS else ("",)
+    return ("", "gin_trgm_ops") if type_.oid in (*TEXT_OIDS, CITEXT.oid) else ("",)
 
 
 def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:
