@@ -404,8 +404,9 @@ class NodeLeases:
             raise error
 
     def _is_older(self, age: Age) -> bool:
-        """Return whether `age` is older than the transaction that the running acquisition serves."""
-        return self._acquiring_age is None or age < self._acquiring_age
+        """Return whether `age` is older than the running acquisition, or than the transaction that it serves."""
+        known = self._acquiring_age or self._begun_age
+        return known is None or age < known
 
     def _restart_acquiring(self, age: Age) -> asyncio.Task[None]:
         if self._acquiring is not None:

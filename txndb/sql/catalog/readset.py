@@ -147,10 +147,8 @@ def list_key(found: Descriptor) -> str:
     return relations_of(found.database_id)
 
 
-def dependency_keys(found: Descriptor | None) -> set[str]:
+def dependency_keys(found: Descriptor) -> set[str]:
     """Return the keys of the sets of dependents that this object is in."""
-    if found is None:
-        return set()
     targets = {*referenced_ids(found), *referenced_roles(found), getattr(found, "database_id", 0)}
     keys = {dependents_of(target) for target in targets - {0, found.id, *EXTENSIONS_BY_ID}}
     if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):

@@ -66,7 +66,18 @@ _BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
 class Catalog:
     """All descriptors at one version, with look-ups by name, by id and by dependency."""
 
-    __slots__ = ("_groups", "_named", "derived", "descriptors", "inputs", "memo", "noted", "stamp", "version")
+    __slots__ = (
+        "_edges",
+        "_groups",
+        "_named",
+        "derived",
+        "descriptors",
+        "inputs",
+        "memo",
+        "noted",
+        "stamp",
+        "version",
+    )
 
     def __init__(self, version: int, descriptors: Iterable[Descriptor]) -> None:
         self.version = version
@@ -86,24 +97,27 @@ class Catalog:
         """The few objects that each id or name finds, in the order of their ids."""
         self._groups: PersistentMap[LookupKey, PersistentMap[int, Descriptor]] = _NOTHING
         """The members of each list and of each set of dependents."""
+        self._edges: PersistentMap[int, set[str]] = _NOTHING
+        """The `dependency_keys` of each object."""
         self._apply({descriptor.id: descriptor for descriptor in descriptors})
 
     def _apply(self, changes: Mapping[int, Descriptor | None]) -> None:
         """Bring the maps of a catalog under construction up to date. The value None drops an object."""
         names: dict[LookupKey, dict[int, Descriptor | None]] = defaultdict(dict)
         groups: dict[LookupKey, dict[int, Descriptor | None]] = defaultdict(dict)
+        edges = {key: None if new is None else dependency_keys(new) for key, new in changes.items()}
         for object_id, new in changes.items():
             for found, entry in ((self.descriptors.get(object_id), None), (new, new)):
                 if found is None:
                     continue
                 for key in lookup_keys(found):
                     names[key][object_id] = entry
-                for key in (list_key(found), *dependency_keys(found)):
+                for key in (list_key(found), *((edges if entry else self._edges).get(object_id) or ())):
                     groups[key][object_id] = entry
                 if isinstance(found, FunctionDesc):
                     groups[_FUNCTIONS][object_id] = entry
         self.stamp, self.derived = object(), {}
-        self.descriptors = self.descriptors.updated(changes)
+        self.descriptors, self._edges = self.descriptors.updated(changes), self._edges.updated(edges)
         self._named = self._named.updated(
             {key: _merged(self._named.get(key, ()), entries) or None for key, entries in names.items()}
         )
@@ -116,7 +130,8 @@ class Catalog:
         made = Catalog.__new__(Catalog)
         made.noted, made.inputs = self.inputs if noted is None else noted, self.inputs
         made.version, made.stamp, made.derived, made.memo = self.version, self.stamp, self.derived, self.memo
-        made.descriptors, made._named, made._groups = self.descriptors, self._named, self._groups
+        made.descriptors, made._edges = self.descriptors, self._edges
+        made._named, made._groups = self._named, self._groups
         return made
 
     def recording(self, uses: set[LookupKey]) -> Catalog:
@@ -266,6 +281,10 @@ class Catalog:
         """Return the objects that use a member of an extension, by id. They are tracked as by `dependents`."""
         return self._dependents(members_of(extension.database_id, EXTENSIONS[extension.name].id))
 
+    def dependency_keys(self, found: Descriptor | None) -> set[str]:
+        """Return the keys of the sets of dependents that an object of this catalog is in."""
+        return (found and self._edges.get(found.id)) or set()
+
     def referencing(self, table_id: int) -> list[TableDesc]:
         """Return, by id, the tables with foreign keys to a table, perhaps itself, tracked as by `dependents`."""
         return self._dependents(referrers_of(table_id))
@@ -406,7 +425,7 @@ def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
     """Return the keys whose answers differ between two catalogs."""
     keys: set[LookupKey] = set()
     for was, now in after.changes_since(before):
-        keys |= dependency_keys(was) ^ dependency_keys(now)
+        keys |= before.dependency_keys(was) ^ after.dependency_keys(now)
         for found in (was, now):
             if found is not None:
                 keys.update(lookup_keys(found), (list_key(found),))

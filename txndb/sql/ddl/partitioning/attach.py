@@ -68,7 +68,8 @@ async def join_parents(
     c: DdlContext, table: TableDesc, node: ast.CreateTable, parents: Sequence[TableDesc]
 ) -> None:
     """Link a new table, which already has its parents' columns, to those parents."""
-    c.apply([with_inherited_checks(c, table, parents)])
+    if (table := with_inherited_checks(c, table, parents)) != c.catalog.by_id(table.id):
+        c.apply([table])
     for parent in parents:
         await _link(c, table_of(c.catalog, parent.id), table_of(c.catalog, table.id), node.bound)
 
