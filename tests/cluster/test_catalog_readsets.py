@@ -18,7 +18,7 @@ from txndb.sim.nemesis import both
 from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.readset import lookup_keys
-from txndb.sql.ddl import create
+from txndb.sql.ddl.context import DdlContext
 
 LEASE_S = LEASE_US / 1e6
 AT_ONCE_S = LEASE_S / 8
@@ -348,17 +348,17 @@ def test_d9_a_name_looked_up_after_the_lease_has_moved_on_is_compared_too(
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")
     for number in (1, 2, 3):
         world.at(number, "SELECT k FROM t")
-    allocate = create.allocate_ids
+    allocate = DdlContext.new_ids
     gate: Any = world.loop.create_future()
     calls: list[int] = []
 
-    async def late(kv: Any, count: int) -> int:
+    async def late(c: DdlContext, count: int) -> int:
         calls.append(count)
         if len(calls) == 1:
             await gate
-        return await allocate(kv, count)
+        return await allocate(c, count)
 
-    monkeypatch.setattr(create, "allocate_ids", late)
+    monkeypatch.setattr(DdlContext, "new_ids", late)
     first = world.start(world.connect(1).execute("CREATE TABLE u (k INT PRIMARY KEY, a INT)"))
     world.wait(0.1)
     assert len(calls) == 1

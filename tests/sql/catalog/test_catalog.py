@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from tests.sql.fakekv import FakeKV
 from tests.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import (
@@ -10,13 +12,14 @@ from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     ColumnDesc,
     IndexDesc,
+    RoleDesc,
     TableDesc,
     decode_descriptor,
     encode_descriptor,
 )
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import allocate_ids, bootstrap_rows
+from txndb.sql.catalog.store import IdAllocator, bootstrap_rows
 
 
 def _table(name: str = "t", object_id: int = 20000) -> TableDesc:
@@ -50,13 +53,19 @@ def test_changes_make_a_new_catalog_and_leave_the_old_one() -> None:
     assert new.name_taken(DEFAULTDB_ID, PUBLIC_SCHEMA_ID, "u_pkey")
 
 
-def test_ids_are_never_given_twice() -> None:
+def test_ids_are_never_given_twice_and_rise_across_nodes() -> None:
     async def run() -> list[int]:
         kv = FakeKV()
         kv.load(bootstrap_rows())
-        return [await allocate_ids(kv, 3), await allocate_ids(kv, 1), await allocate_ids(kv, 1)]
+        nodes, catalog, ids = [IdAllocator(kv), IdAllocator(kv)], Catalog(1, ()), []
+        for node in "0000100011101":
+            ids.append(first := await nodes[int(node)].allocate(catalog, 3))
+            catalog = catalog.with_changes([RoleDesc(first, f"r{first}")], ())
+        return ids
 
-    assert run_async(run()) == [FIRST_USER_ID, FIRST_USER_ID + 3, FIRST_USER_ID + 4]
+    ids = run_async(run())
+    assert ids[:4] == [FIRST_USER_ID + n for n in (0, 3, 6, 9)]
+    assert all(later >= earlier + 3 for earlier, later in pairwise(ids))
 
 
 def test_d8_positions_are_not_reused_and_missing_values_stay() -> None:

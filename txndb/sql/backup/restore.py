@@ -19,7 +19,6 @@ from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import (
     ROWID_KEY,
-    allocate_ids,
     decode_counter,
     is_descriptor_key,
     sequence_key,
@@ -76,7 +75,7 @@ class RestoreJob:
         c.apply(selection.changed)
         made = list(selection.made.values())
         old = sorted({i for one in made for i in (one.id, *ids_in(one))} - selection.standing.keys())
-        first = await allocate_ids(c.kv, len(old))
+        first = await c.new_ids(len(old))
         ids = selection.standing | {one: first + at for at, one in enumerate(old)}
         moved = {
             i: (ids[i[0]], ids.get(i[1], i[1])) for t in made if isinstance(t, TableDesc) for i in t.index_ids

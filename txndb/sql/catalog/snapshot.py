@@ -72,6 +72,7 @@ class Catalog:
         "_named",
         "derived",
         "descriptors",
+        "highest_id",
         "inputs",
         "memo",
         "noted",
@@ -81,6 +82,8 @@ class Catalog:
 
     def __init__(self, version: int, descriptors: Iterable[Descriptor]) -> None:
         self.version = version
+        self.highest_id = 0
+        """The highest id that a descriptor of this catalog, or of one that it was made from, has had."""
         self.stamp = object()
         """Catalogs with the same stamp have the same contents."""
         self.noted: set[LookupKey] | None = None
@@ -116,7 +119,7 @@ class Catalog:
                     groups[key][object_id] = entry
                 if isinstance(found, FunctionDesc):
                     groups[_FUNCTIONS][object_id] = entry
-        self.stamp, self.derived = object(), {}
+        self.stamp, self.derived, self.highest_id = object(), {}, max((self.highest_id, *changes))
         self.descriptors, self._edges = self.descriptors.updated(changes), self._edges.updated(edges)
         self._named = self._named.updated(
             {key: _merged(self._named.get(key, ()), entries) or None for key, entries in names.items()}
@@ -130,7 +133,7 @@ class Catalog:
         made = Catalog.__new__(Catalog)
         made.noted, made.inputs = self.inputs if noted is None else noted, self.inputs
         made.version, made.stamp, made.derived, made.memo = self.version, self.stamp, self.derived, self.memo
-        made.descriptors, made._edges = self.descriptors, self._edges
+        made.descriptors, made._edges, made.highest_id = self.descriptors, self._edges, self.highest_id
         made._named, made._groups = self._named, self._groups
         return made
 

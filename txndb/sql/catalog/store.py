@@ -5,7 +5,7 @@ one row a sequence's next value, and the spans whose data no descriptor names an
 
 Invariants:
 1. The version row changes in the same transaction as any descriptor row.
-2. Ids are allocated by transactions of their own, so that an open DDL transaction stops no other.
+2. Ids are reserved by transactions of their own, so that an open DDL transaction stops no other.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The key span of the row id counter, the descriptors and the sequences."""
 
 BLOCK_ATTEMPTS_MAX: Final = 100
+IDS_IN_ADVANCE: Final = 100
 CHANGE_LOG_VERSIONS: Final = 256
 """The change log is a ring of this many rows. Each row has a version and the ids that it changed."""
 CHANGE_LOG_IDS_MAX: Final = 10_000
@@ -186,6 +187,20 @@ async def take_block(kv: KV, key: bytes, count: int, first: int) -> int:
     return await run(kv, add, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
 
-async def allocate_ids(kv: KV, count: int) -> int:
-    """Allocate `count` consecutive object ids, and return the first."""
-    return await take_block(kv, NEXT_ID_KEY, count, FIRST_USER_ID)
+class IdAllocator:
+    """A node's source of object ids. While no other node creates objects it takes ids in advance, which saves most DDL
+    statements a commit. Ids still rise in the order in which objects are created."""
+
+    def __init__(self, kv: KV) -> None:
+        self._kv = kv
+        self._next = self._end = 0
+
+    async def allocate(self, catalog: Catalog, count: int) -> int:
+        """Allocate `count` consecutive ids above those in `catalog`, and return the first."""
+        is_alone = catalog.highest_id < self._next
+        if not is_alone or self._next + count > self._end:
+            size = count + IDS_IN_ADVANCE * is_alone
+            first = await take_block(self._kv, NEXT_ID_KEY, size, FIRST_USER_ID)
+            self._next, self._end = first, first + size
+        self._next += count
+        return self._next - count

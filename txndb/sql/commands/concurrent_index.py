@@ -27,9 +27,8 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     # DDL locks whole tables, and would starve if it waited as READ COMMITTED writers do, without queueing.
     txn.no_wound = False
     x = session.context.exec_context(block, await block.tracking_catalog(), ())
-    return DdlContext(
-        session.services.kv, txn, x, session.context.info, session.services.virtual, session.env
-    )
+    services = session.services
+    return DdlContext(services.kv, services.ids, txn, x, session.context.info, services.virtual, session.env)
 
 
 class _AlreadyBuiltError(Exception):

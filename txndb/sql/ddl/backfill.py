@@ -22,7 +22,7 @@ from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_name
-from txndb.sql.catalog.store import allocate_ids, garbage_key
+from txndb.sql.catalog.store import garbage_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import (
     Transform,
@@ -340,9 +340,7 @@ def contains_nulls(table: TableDesc, column: ColumnDesc) -> SqlError:
 async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:
     """Rewrite the rows of `old` with `values` filled in, and return `new` with a new primary index id. The entries of
     secondary indexes remain valid."""
-    new = msgspec.structs.replace(
-        new, primary=msgspec.structs.replace(new.primary, id=await allocate_ids(c.kv, 1))
-    )
+    new = msgspec.structs.replace(new, primary=msgspec.structs.replace(new.primary, id=await c.new_ids(1)))
     compute = computing(c, new, values)
     required = [column for column in new.columns if column.position in values and column.not_null]
 
@@ -362,7 +360,7 @@ async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
     """Rewrite the table's rows under hidden row ids, and return its new descriptor."""
     table, place = reserve_position(table)
     rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
-    first = await allocate_ids(c.kv, 1 + len(table.indexes))
+    first = await c.new_ids(1 + len(table.indexes))
     changed = msgspec.structs.replace(
         with_new_column(table, rowid),
         primary=IndexDesc(first, f"{table.name}_rowid", (place,), (False,), True),

@@ -20,7 +20,6 @@ from txndb.sql.catalog.descriptors import (
     rowid_name,
 )
 from txndb.sql.catalog.rowtypes import stored_fields
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import contains_nulls, each_row, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.constraints import add_constraint, current_table, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
@@ -92,7 +91,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
             table.name,
             table.schema_id,
             column,
-            await allocate_ids(c.kv, 1),
+            await c.new_ids(1),
             table.id,
             set(),
             identity_options(definition),
@@ -280,7 +279,7 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
 
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
     """Rewrite the table's rows and indexes with `value` in the changed column, and return the new descriptor."""
-    first = await allocate_ids(c.kv, 1 + len(table.indexes))
+    first = await c.new_ids(1 + len(table.indexes))
     renewed = _retype_index_columns(c, _retyped(c, table, new))
     primary, *indexes = (
         msgspec.structs.replace(index, id=first + i, opclasses=classes_after(index, table, renewed))
@@ -362,7 +361,7 @@ async def _add_identity(
         raise sql_error("55000", f"{named} is already an identity column")
     if column.default is not None:
         raise sql_error("55000", f"{named} already has a default value")
-    sequence_id = await allocate_ids(c.kv, 1)
+    sequence_id = await c.new_ids(1)
     column, sequence = add_sequence(
         c, table.name, table.schema_id, column, sequence_id, table.id, set(), action.options
     )

@@ -11,7 +11,6 @@ from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
@@ -30,7 +29,7 @@ async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name, "PERMANENT")
     if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
         raise sql_error("42710", f'type "{name}" already exists')
-    made = c.owned(TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, composite=True))
+    made = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, composite=True))
     for attribute in node.attributes:
         made = _with_attribute(c, made, attribute)
     c.apply([made])

@@ -8,7 +8,6 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import CheckDesc, IndexDesc, TableDesc, is_rowid
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import backfill_index, each_row, rewrite_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
@@ -46,7 +45,7 @@ async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstra
             return await _add_check(c, table, node)
         case ast.ForeignKey() as node:
             name = constraint_name(table, node.name, [table.name, *node.columns], "fkey")
-            return await add_foreign_key(c, table, node, name, await allocate_ids(c.kv, 1))
+            return await add_foreign_key(c, table, node, name, await c.new_ids(1))
     raise FeatureNotSupportedError("this constraint is not supported", position=action.pos)
 
 
@@ -127,7 +126,7 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     else:
         positions = _key_positions(table, node)
         name = _key_name(c, table, node.name, [table.name], "pkey")
-    first = await allocate_ids(c.kv, 1 + len(indexes))
+    first = await c.new_ids(1 + len(indexes))
     primary = key_index(c, first, name, positions, node)
     if node.using_index is not None:
         primary = msgspec.structs.replace(primary, recorded=given.recorded)
@@ -152,7 +151,7 @@ async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> Tabl
         return table.with_index(given)
     positions = _key_positions(table, node)
     name = _key_name(c, table, node.name, [table.name, *node.columns], "key")
-    index = key_index(c, await allocate_ids(c.kv, 1), name, positions, node)
+    index = key_index(c, await c.new_ids(1), name, positions, node)
     await backfill_index(c, table, index)
     return msgspec.structs.replace(table, indexes=(*table.indexes, index))
 

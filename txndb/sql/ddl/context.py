@@ -18,7 +18,7 @@ from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import Owned, new_acl
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import garbage_key, write_changes
+from txndb.sql.catalog.store import IdAllocator, garbage_key, write_changes
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
@@ -33,9 +33,17 @@ class DdlContext:
     """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
 
     def __init__(
-        self, kv: KV, txn: Txn, x: ExecContext, info: SessionInfo, virtual: VirtualSchemas, env: Any
+        self,
+        kv: KV,
+        ids: IdAllocator,
+        txn: Txn,
+        x: ExecContext,
+        info: SessionInfo,
+        virtual: VirtualSchemas,
+        env: Any,
     ) -> None:
         self.kv = kv
+        self._ids = ids
         self.txn = txn
         self.x = x
         self.info = info
@@ -64,6 +72,10 @@ class DdlContext:
         if not isinstance(found, DatabaseDesc):
             raise sql_error("3D000", f'database "{self.info.database}" does not exist')
         return found
+
+    async def new_ids(self, count: int) -> int:
+        """Allocate `count` consecutive object ids, and return the first."""
+        return await self._ids.allocate(self.catalog, count)
 
     def owned(self, made: T, owner_id: int = 0) -> T:
         """Give a new object its owner, which defaults to the current user, and its initial privileges."""

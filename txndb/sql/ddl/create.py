@@ -26,7 +26,6 @@ from txndb.sql.catalog.descriptors import (
     rowid_name,
 )
 from txndb.sql.catalog.rowtypes import stored_fields
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
@@ -164,7 +163,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     sources = [(like, _like_source(c, like.table)) for like in node.likes]
     count = 2 + len(node.columns) * 3 + len(node.constraints)
     count += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
-    first = await allocate_ids(c.kv, count)
+    first = await c.new_ids(count)
     ids = iter(range(first, first + count))
     table = _TableBuilder(c, name, schema_id, next(ids))
     for at in range(len(node.columns) + 1):

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.options import check_tablespace, record
@@ -63,7 +62,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
             raise sql_error("22023" if name == "strategy" else "42P17", f'invalid {name} "{given[name]}"')
     if "oid" in given:
         c.warn(warning("definitions", "oid", "OID"))
-    made = DatabaseDesc(await allocate_ids(c.kv, 1 + len(extensions)), node.name, role.id)
+    made = DatabaseDesc(await c.new_ids(1 + len(extensions)), node.name, role.id)
     c.apply([_with_access(c, _with_locale(c, made, given), given)])
     c.apply(
         [

@@ -14,7 +14,6 @@ from txndb.sql.binder.dml import assign
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import target_schema_id
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, recorded
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import storable_type
@@ -43,9 +42,7 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     oid, typmod, serial = storable_type(c, node.type)
     if serial:
         raise sql_error("42704", f'type "{node.type.name}" does not exist', position=node.type.pos)
-    domain = c.owned(
-        TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, base_oid=oid, typmod=typmod)
-    )
+    domain = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, base_oid=oid, typmod=typmod))
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     inherited = below and recorded(below).get("typcollation")

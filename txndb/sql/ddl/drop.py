@@ -15,7 +15,7 @@ from txndb.sql.catalog.descriptors import (
     recorded,
 )
 from txndb.sql.catalog.inheritance import hierarchy_of
-from txndb.sql.catalog.store import allocate_ids, sequence_key
+from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.extensions import find_extension
@@ -169,7 +169,7 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
 async def truncate(c: DdlContext, node: ast.Truncate) -> str:
     """Run TRUNCATE. Every index gets a new id, which turns its old data into garbage."""
     for table in truncated_tables(c, node):
-        first = await allocate_ids(c.kv, 1 + len(table.indexes))
+        first = await c.new_ids(1 + len(table.indexes))
         _discard_all(c, table)
         primary = msgspec.structs.replace(table.primary, id=first)
         indexes = tuple(

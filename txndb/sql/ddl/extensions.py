@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.parse import ast
@@ -53,9 +52,7 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     if schema is None:
         raise sql_error("3F000", "no schema has been selected to create in")
     place = c.info.database_id, _schema_id(c, schema)
-    c.apply(
-        [c.owned(ExtensionDesc(await allocate_ids(c.kv, 1), *place, node.name, version, available.comment))]
-    )
+    c.apply([c.owned(ExtensionDesc(await c.new_ids(1), *place, node.name, version, available.comment))])
     return "CREATE EXTENSION"
 
 
@@ -89,5 +86,5 @@ async def comment_extension(c: DdlContext, name: ast.Name, text: str) -> None:
     found = find_extension(c, name)
     assert found is not None
     if text != found.comment:
-        stored_id = await allocate_ids(c.kv, 1) if found.id == PLPGSQL.id else found.id
+        stored_id = await c.new_ids(1) if found.id == PLPGSQL.id else found.id
         c.apply([replace(found, id=stored_id, comment=text)])

@@ -16,7 +16,6 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
 )
 from txndb.sql.catalog.inheritance import children_of
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import backfill_index, rewrite_with_values
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import check_name_free, choose_name, is_storable
@@ -59,7 +58,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
     if not later and table.stored_width > old.stored_width:  # before cluster version 5
         table = await rewrite_with_values(c, old, table, bind_index_columns(c, table, [index]))
-    index = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=not later)
+    index = msgspec.structs.replace(index, id=await c.new_ids(1), valid=not later)
     if later:
         c.unbuilt.append((table.id, index.id))
     else:
@@ -191,7 +190,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         table = await rewrite_with_values(c, table, table, stored)
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
-        made = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=True)
+        made = msgspec.structs.replace(index, id=await c.new_ids(1), valid=True)
         await backfill_index(c, table, made)
         c.discard(table, index)
         table = msgspec.structs.replace(

@@ -24,7 +24,6 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     plain_role,
 )
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse.acltree import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
@@ -104,7 +103,7 @@ async def create_role(c: DdlContext, node: CreateRole) -> str:
             c.acl_checker.must_be_superuser(f"create roles with {name.upper()}")
     must_manage(c, plain_role(0, node.name), "create")
     _must_be_free(c, node.name)
-    c.apply([_with_options(c, plain_role(await allocate_ids(c.kv, 1), node.name), options)])
+    c.apply([_with_options(c, plain_role(await c.new_ids(1), node.name), options)])
     await _join(c, node.name, options)
     return "CREATE ROLE"
 

@@ -14,7 +14,6 @@ from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, SchemaDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import argument_type, signature_of
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_argument_default, define_body
 from txndb.sql.ddl.dependents import drop_objects
@@ -100,7 +99,7 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
         _check_replacement(old, made)
         made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
     else:
-        made = c.owned(replace(made, id=await allocate_ids(c.kv, 1)))
+        made = c.owned(replace(made, id=await c.new_ids(1)))
     c.apply([made])
     return made
 

@@ -22,7 +22,6 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.snapshot import Relation
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.extensions import comment_extension, move_extension
@@ -52,9 +51,7 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
             [replace(c.database, public_dropped=False, public_owner_id=owner.id, public_acl=acl_of(made))]
         )
     else:
-        c.apply(
-            [c.owned(SchemaDesc(await allocate_ids(c.kv, 1), name, database_id=c.info.database_id), owner.id)]
-        )
+        c.apply([c.owned(SchemaDesc(await c.new_ids(1), name, database_id=c.info.database_id), owner.id)])
     return "CREATE SCHEMA"
 
 

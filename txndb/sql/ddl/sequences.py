@@ -11,7 +11,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc
 from txndb.sql.catalog.renumber import renumbered
-from txndb.sql.catalog.store import allocate_ids, sequence_key
+from txndb.sql.catalog.store import sequence_key
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_be_here
@@ -35,7 +35,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
             raise sql_error("42P07", f'relation "{name}" already exists')
         c.note(f'relation "{name}" already exists, skipping', "42P07")
         return "CREATE SEQUENCE"
-    made = c.owned(SequenceDesc(await allocate_ids(c.kv, 1), c.info.database_id, schema_id, name))
+    made = c.owned(SequenceDesc(await c.new_ids(1), c.info.database_id, schema_id, name))
     made = with_options(c, with_persistence(c, made, node.persistence), node.options, new=True)
     if made.min_value is not None or made.cycle:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
@@ -116,7 +116,7 @@ async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, va
 
 async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
     """Give a sequence a new id, and so a new counter of which no node has cached a block."""
-    made = replace(sequence, id=await allocate_ids(c.kv, 1))
+    made = replace(sequence, id=await c.new_ids(1))
     sequence_state(c).follow_restart(sequence.id, made.id)
     c.txn.delete(sequence_key(sequence.id))
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_over, row_binder
 from txndb.sql.ddl.lookup import find_table
@@ -45,7 +44,7 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     if not _find(c, [_schema(c, table)], name):
         kinds = tuple(kind for kind in _KINDS if kind in node.kinds)
         made = StatisticsDesc(
-            await allocate_ids(c.kv, 1), name, _listed(c, table, node), () if kinds == _KINDS else kinds
+            await c.new_ids(1), name, _listed(c, table, node), () if kinds == _KINDS else kinds
         )
         c.apply([replace(table, statistics=(*table.statistics, made))])
     elif node.if_not_exists:

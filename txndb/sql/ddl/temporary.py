@@ -9,7 +9,6 @@ from txndb.errors import sql_error
 from txndb.sql.binder.scope import target_schema_id
 from txndb.sql.catalog.acl.lists import TEMPORARY
 from txndb.sql.catalog.descriptors import SchemaDesc
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
@@ -40,7 +39,7 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
     schema_name = own_schema(c.info)
     found = c.catalog.schema(schema_name, c.info.database_id)
     if found is None:
-        found = SchemaDesc(await allocate_ids(c.kv, 1), schema_name, database_id=c.info.database_id)
+        found = SchemaDesc(await c.new_ids(1), schema_name, database_id=c.info.database_id)
         c.apply([found])
     if not c.info.temporary:
         c.info.temporary = schema_name

@@ -11,7 +11,6 @@ from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.catalog.acl import lists
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_when
@@ -66,7 +65,7 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
         (t for t in owner.triggers if t.name == node.name and node.or_replace and not t.constraint), None
     )
     made = TriggerDesc(
-        old.id if old else await allocate_ids(c.kv, 1),
+        old.id if old else await c.new_ids(1),
         node.name,
         _function(c, node.function).id,
         node.timing,

@@ -11,7 +11,6 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.binder.scope import target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.parse import ast
@@ -41,7 +40,7 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
                 detail=f"Key (enumtypid, enumlabel)=({name}, {label}) already exists.",
             )
     labels = tuple(EnumLabel(at * GAP, label) for at, label in enumerate(node.labels, 1))
-    c.apply([c.owned(TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, labels))])
+    c.apply([c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, labels))])
     return "CREATE TYPE"
 
 

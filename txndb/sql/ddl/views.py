@@ -14,7 +14,6 @@ from txndb.sql.binder.scope import Scope, target_schema_id
 from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
 from txndb.sql.catalog.rowtypes import stored_fields
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.alter_views import check_view_options
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_query
@@ -64,7 +63,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
         c.acl_checker.must_own(old)
         _check_replacement(old, columns)
     made = ViewDesc(
-        old.id if old is not None else await allocate_ids(c.kv, 1),
+        old.id if old is not None else await c.new_ids(1),
         c.info.database_id,
         schema_id,
         name,
@@ -163,7 +162,7 @@ async def _make(
         replace(column, fields=stored_fields(c.catalog, column.type_oid), domain_id=made.domain_id)
         for column, made in zip(columns, output, strict=True)
     ]
-    first = await allocate_ids(c.kv, 2)
+    first = await c.new_ids(2)
     rowid = ColumnDesc(len(columns), rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
     primary = IndexDesc(first + 1, f"{name.name}_rowid", (rowid.position,), (False,), True)
     made = c.owned(
@@ -216,7 +215,7 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     if node.concurrently:
         _check_concurrent_refresh(found, node)
     indexes = (found.primary, *found.indexes)
-    first = await allocate_ids(c.kv, len(indexes))
+    first = await c.new_ids(len(indexes))
     for index in indexes:
         c.discard(found, index)
     primary, *others = (msgspec.structs.replace(index, id=first + at) for at, index in enumerate(indexes))

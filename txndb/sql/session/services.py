@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.leases import CatalogLeases
+from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.memory import Budget
@@ -199,6 +200,7 @@ class SqlServices:
         self.server_version = server_version
         self.settings = {"max_connections": str(kv.limits.connections), **(settings or {})}
         """The node's defaults for session parameters, in the form in which SET stores them."""
+        self.ids = IdAllocator(kv)
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """(text, parameter types, role, …) -> Executable."""

@@ -35,7 +35,6 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.owners import store_acls
 from txndb.sql.ddl.roles import find_role, grantee_id
@@ -220,7 +219,7 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
         for schema_id in [cast(SchemaDesc, find_schema(c, name)).id for name in node.schemas] or [0]:
             key = role.id, schema_id, kind
             old = next((d for d in c.database.default_acls if (d.role_id, d.schema_id, d.kind) == key), None)
-            old = old or DefaultAcl(await allocate_ids(c.kv, 1), *key, _unchanged(*key))
+            old = old or DefaultAcl(await c.new_ids(1), *key, _unchanged(*key))
             acl = by_grantee(change.of_list(old.acl, letters, role.id, role.id))
             c.apply([with_default(c.database, replace(old, acl=acl))])
     return "ALTER DEFAULT PRIVILEGES"

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import PUBLIC, PolicyDesc, TableDesc
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_policy, unlocated
 from txndb.sql.ddl.roles import grantee_id
@@ -27,7 +26,7 @@ async def change_policy(c: DdlContext, node: Policy) -> str:
         raise sql_error("42710", f'policy "{new}" for table "{table.name}" already exists')
     old = kept.pop(node.name, None)
     if node.verb == "CREATE":
-        old = PolicyDesc(await allocate_ids(c.kv, 1), node.name, node.command, node.permissive)
+        old = PolicyDesc(await c.new_ids(1), node.name, node.command, node.permissive)
     if old is None:
         missing = f'policy "{node.name}" for table "{table.name}" does not exist'
         if not node.if_exists:

@@ -16,7 +16,6 @@ from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.constraints import current_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import constraint_name, constraint_names
@@ -127,9 +126,7 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
                 ),
             )
         else:
-            await _add_foreign_key(
-                c, child, replace(wanted, id=await allocate_ids(c.kv, 1), parent_id=key.id)
-            )
+            await _add_foreign_key(c, child, replace(wanted, id=await c.new_ids(1), parent_id=key.id))
 
 
 async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
@@ -146,7 +143,7 @@ async def _clone_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) ->
     child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))
     for trigger in parent.triggers:
         if trigger.for_each_row:
-            old = copies.get(trigger.id) or replace(trigger, id=await allocate_ids(c.kv, 1), comment="")
+            old = copies.get(trigger.id) or replace(trigger, id=await c.new_ids(1), comment="")
             made = replace(
                 trigger,
                 id=old.id,
