@@ -47,6 +47,7 @@ BY_TXNDB: Final = {
     "txndb refuses it": r"\w+ 0A000 ",
     **_DEFERRABLE_ARBITER,
 }
+_DOMAINS: Final = re.compile(r"\b(positive|amount|word)\b")
 EXTENSIONS: Final = ("citext", "pg_trgm")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
 
@@ -212,11 +213,32 @@ class Servers:
             self.postgres.query(undo)
             self.postgres.begin()
             reason = FAILING_CONSTANT if self._fails_without_rows_in(child[1], text, params) else ""
+        reason = reason or self._artifact(statement, expected, undo)
         if not reason:
             actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
+
+    def _artifact(self, statement: Statement, expected: Reply, undo: str) -> str:
+        """Return why an error of PostgreSQL comes from how it is built rather than from the statement, or ""."""
+        text = statement.written()[0]
+        if expected.error == "2BP01" and re.match(r"ALTER TABLE .* ALTER COLUMN \S+ TYPE ", text):
+            return "PostgreSQL drops an index to change the type of a column"
+        if statement.reads_only and "value for domain" in expected.message and not _DOMAINS.search(text):
+            return "PostgreSQL gives an array literal the domain of the column that it is compared with"
+        if text.startswith("UPDATE") and (
+            key := re.match(r'23503 insert or .*? constraint "(\w+)"', str(expected))
+        ):
+            self.postgres.query(undo)
+            self.postgres.begin()
+            if undo != "ROLLBACK" and self.postgres.query(
+                f"SELECT FROM pg_constraint WHERE conname = '{key[1]}' AND NOT convalidated"
+            ):
+                return (
+                    "PostgreSQL checks an unchanged NOT VALID key of a row that the transaction has written"
+                )
+        return ""
 
     def _fails_without_rows_in(self, table: str, text: str, params: tuple[str | None, ...]) -> bool:
         """Whether PostgreSQL fails in the action of a foreign key even if the referring table is empty."""
