@@ -1,13 +1,16 @@
 """The oids of built-in functions, which rows may store as regproc."""
 
+import txndb
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
-from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS, overloads_of
+from txndb.sql.system import catalog_functions
 from txndb.sql.system.builtin import Function, function_oid, number_functions
-from txndb.sql.system.functions import catalog_functions
 
 
 def numbered(*more):
-    over_catalog = [Function(0, f.name, f.arg_oids, f.result_oid) for f in catalog_functions()]
+    over_catalog = [
+        Function(0, f.name, f.args, f.result.oid) for one in catalog_functions() for f in overloads_of(one)
+    ]
     return {(f.name, f.args): f.oid for f in number_functions([*over_catalog, *more])}
 
 
@@ -35,3 +38,9 @@ def test_a_function_knows_its_extension():
     assert {one.extension for one in FUNCTIONS["strpos"]} == {"", "citext"}
     assert {"similarity", "uuid_generate_v4"} <= EXTENSION_NAMES
     assert not {"strpos", "gen_random_uuid"} & EXTENSION_NAMES
+
+
+def test_no_two_operators_or_casts_share_an_oid():
+    with txndb.connect(":memory:") as conn:
+        for table in ("pg_operator", "pg_cast"):
+            assert conn.execute(f"SELECT count(*) = count(DISTINCT oid) FROM {table}").fetchall() == [(True,)]

@@ -41,11 +41,11 @@ from txndb.sql.binder.srf import call_of
 from txndb.sql.binder.subqueries import guard_subqueries, outer_aggregate, with_applies
 from txndb.sql.binder.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.user_aggregates import as_aggregate
-from txndb.sql.binder.windows import Windows, bind_call, is_window_function
+from txndb.sql.binder.windows import Windows, bind_call
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import COLLATIONS
 from txndb.sql.functions.arrays import accumulated
-from txndb.sql.functions.registry import ORDERED_SETS
+from txndb.sql.functions.registry import ORDERED_SETS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan.expr import (
@@ -704,7 +704,7 @@ class ExprBinder:
             raise FeatureNotSupportedError(f"OVER is not supported for ordered-set aggregate {name}")
         if node.over is not None:
             return self._window_function(node)
-        if is_window_function(name):
+        if name in WINDOW_FUNCTIONS:
             raise sql_error("42809", f"window function {name} requires an OVER clause", position=node.pos)
         if fns.is_set_returning(self.st, name, len(node.args)):
             return self._set(node)

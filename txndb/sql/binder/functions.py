@@ -16,8 +16,8 @@ from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.extensions import extension_schema
-from txndb.sql.catalog.virtual import CatalogFunction, untracked
-from txndb.sql.functions.definition import Builtin, Operator
+from txndb.sql.catalog.virtual import untracked
+from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_set
@@ -218,23 +218,21 @@ def make_function(
     return call
 
 
-def _catalog_call(st: BindContext, name: str, args: list[Expr], found: Any) -> Expr:
+def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:
     fn = found.fn
 
     def with_session(context: Any, *values: Any) -> Any:
         return fn(context.session, *values)
 
     coerced = []
-    for arg, oid in zip(args, found.arg_oids, strict=True):
-        target = type_by_oid(oid)
+    for arg, target in zip(args, found.arg_types, strict=True):
         if target.category == "P":
             coerced.append(coerce(st, arg, TEXT, "i") if arg.type.oid == UNKNOWN.oid else arg)
         else:
             coerced.append(coerce(st, arg, target, "a"))
-    result = type_by_oid(found.result_oid)
-    volatility = "v" if found.volatile or name == "set_config" else "s"
+    result, volatility = found.result, found.volatility
     st.has_effects |= volatility == "v"
-    st.reads_catalog |= found.reads_catalog
+    st.reads_catalog |= found.reads_catalog and volatility == "s"
     called = fn if found.with_env else with_session
     if volatility == "s":
         called = untracked(called)
@@ -247,11 +245,7 @@ def identity_value(st: BindContext, sequence_id: int) -> Expr:
 
 
 _IDENTITY = CatalogFunction(
-    "nextval",
-    (REGCLASS.oid,),
-    INT8.oid,
-    lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)),
-    volatile=True,
+    "nextval", (REGCLASS,), INT8, lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)), volatility="v"
 )
 
 
@@ -339,7 +333,7 @@ def catalog_rows(
     found = st.virtual.find_function(name, len(args))
     if found is None or not found.columns:
         return None
-    return (_catalog_call(st, name, args, found),), [(type_by_oid(c.type_oid), c.name) for c in found.columns]
+    return (_catalog_call(st, name, args, found),), list(found.columns)
 
 
 def lockstep_calls(

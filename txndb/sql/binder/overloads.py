@@ -117,7 +117,7 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
     name = call.name[-1]
     found = st.virtual.find_function(name, len(actual))
     if found is not None:
-        return found.arg_oids
+        return found.args
     for row in FUNCTIONS.get(name, ()):
         if row.variadic == ANY and len(row.args) <= len(actual):  # it accepts any type, but never exactly
             return row.args + (ANY.oid,) * (len(actual) - len(row.args))

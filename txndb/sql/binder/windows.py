@@ -11,15 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, type_display, unify
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.functions.registry import WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Expr, Frame, WindowCall, columns_of, transform, walk
 from txndb.sql.plan.logical import Logical, Window
@@ -27,7 +28,6 @@ from txndb.sql.types.core import (
     DATE,
     FLOAT4,
     FLOAT8,
-    INT4,
     INT8,
     INTEGER_OIDS,
     INTERVAL,
@@ -64,30 +64,6 @@ class ExprBinderForWindows(Protocol):
 
 Windows = dict[str, ast.WindowSpec]
 """The named windows of a SELECT, each merged with the window that it builds on."""
-
-
-RANKS: Final = {
-    "row_number": INT8,
-    "rank": INT8,
-    "dense_rank": INT8,
-    "percent_rank": FLOAT8,
-    "cume_dist": FLOAT8,
-}
-"""The result type of each ranking function. They take no arguments."""
-VALUES: Final = {
-    "lag": (1, 3),
-    "lead": (1, 3),
-    "first_value": (1, 1),
-    "last_value": (1, 1),
-    "nth_value": (2, 2),
-}
-"""The least and greatest number of arguments of each function that returns a value from another row."""
-NTILE: Final = "ntile"
-
-
-def is_window_function(name: str) -> bool:
-    """Whether a function can only be called with OVER."""
-    return name in RANKS or name in VALUES or name == NTILE
 
 
 def named_windows(items: Sequence[ast.NamedWindow]) -> Windows:
@@ -131,8 +107,8 @@ def bind_call(binder: ExprBinderForWindows, node: ast.FunctionCall, windows: Win
     """Bind a call with an OVER clause."""
     assert node.over is not None
     name = node.name[-1]
-    aggregate = fns.is_aggregate(name) and not is_window_function(name)
-    if not aggregate and not is_window_function(name):
+    aggregate = fns.is_aggregate(name) and name not in WINDOW_FUNCTIONS
+    if not aggregate and name not in WINDOW_FUNCTIONS:
         message = f"OVER specified, but {name} is not a window function nor an aggregate function"
         raise sql_error("42809", message, position=node.pos)
     if node.distinct or node.order_by:
@@ -159,27 +135,17 @@ def bind_call(binder: ExprBinderForWindows, node: ast.FunctionCall, windows: Win
 
 def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> tuple[SqlType, list[Expr]]:
     """Return a window function's result type and its coerced arguments."""
-    count = len(args)
-    try:
-        if name in RANKS and not args:
-            return RANKS[name], args
-        if name == NTILE and count == 1:
-            return INT4, [coerce(st, args[0], INT4, "i")]
-        if name in VALUES and VALUES[name][0] <= count <= VALUES[name][1]:
-            if count == 3:
-                args[0], args[2] = unify(st, [args[0], args[2]], name)
-            elif args[0].type.oid == UNKNOWN.oid:
-                raise sql_error(
-                    "42804", "could not determine polymorphic type because input has type unknown"
-                )
-            if count > 1:
-                args[1] = coerce(st, args[1], INT4, "i")
-            return args[0].type, args
-    except TxndbError as error:
-        error.position = error.position or position
-        raise
-    names = ", ".join(type_display(arg.type) for arg in args)
-    raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
+    found = next((one for one in WINDOW_FUNCTIONS[name] if len(one.args) == len(args)), None)
+    if found is None:
+        names = ", ".join(type_display(arg.type) for arg in args)
+        raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
+    if len(args) == 3:  # the value and its default
+        args[0], args[2] = unify(st, [args[0], args[2]], name)
+    elif found.result.category == "P" and args[0].type.oid == UNKNOWN.oid:
+        raise sql_error("42804", "could not determine polymorphic type because input has type unknown")
+    pairs = zip(args, found.arg_types, strict=True)
+    args = [arg if type_.category == "P" else coerce(st, arg, type_, "i") for arg, type_ in pairs]
+    return args[0].type if found.result.category == "P" else found.result, args
 
 
 def _frame(

@@ -39,6 +39,27 @@ STORED_AS_TEXT: Final = 1
 """Objects that still have to be migrated (`ddl.legacy`) count as the dependents of this id, which no object has."""
 
 
+class PartKind(NamedTuple):
+    """A kind of part: the field of its object that lists it, how messages describe it, and its system catalog."""
+
+    field: str
+    description: str
+    system_catalog: str
+
+
+PARTS: Final[dict[Part, PartKind]] = {
+    "foreign key": PartKind("foreign_keys", "constraint {} on {}", "pg_constraint"),
+    "check": PartKind("checks", "constraint {} on {}", "pg_constraint"),
+    "trigger": PartKind("triggers", "trigger {} on {}", "pg_trigger"),
+    "policy": PartKind("policies", "policy {} on {}", "pg_policy"),
+    "statistics": PartKind("statistics", "statistics object {}", "pg_statistic_ext"),
+    "index": PartKind("named_indexes", "index {}", "pg_class"),
+    "default": PartKind("columns", "default value for column {} of {}", "pg_attrdef"),
+    "column": PartKind("columns", "column {} of {}", "pg_class"),
+}
+"""The parts that can be dropped, in the order in which they are."""
+
+
 class Address(NamedTuple):
     """An object, or one of its parts. `key` is the position of a column or of its default, the name of a CHECK, or an
     id. A "rule" is the query of a view. A "key" is the unique index over a set of columns, or with None the primary

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import count
-from typing import Any, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
@@ -63,6 +63,18 @@ def copied(options: Recorded, *names: str) -> Recorded:
 
 def is_unlogged(desc: Any) -> bool:
     return ("relpersistence", "u") in desc.recorded
+
+
+class ObjectKind(NamedTuple):
+    """What privileges and the system catalog need to know of a kind of object. Each descriptor class has one."""
+
+    name: str
+    """The kind as GRANT and ALTER DEFAULT PRIVILEGES know it."""
+    system_catalog: str
+    privileges: str = ""
+    """The letters of the privileges that apply to it."""
+    public_privileges: str = ""
+    """The privileges that all roles have by default."""
 
 
 class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -319,6 +331,7 @@ def holds_index_expression(column: ColumnDesc) -> bool:
 class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     """A table with its indexes and constraints. `columns` are the live ones, by ascending position."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("table", "pg_class", "arwdDxt")
     id: int
     database_id: int
     schema_id: int
@@ -403,6 +416,7 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
 class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequence"):
     """A sequence; its value lives under its own key, outside transactions (as PostgreSQL's)."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("sequence", "pg_class", "rwU")
     id: int
     database_id: int
     schema_id: int
@@ -431,6 +445,7 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
 
 
 class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
+    KIND: ClassVar[ObjectKind] = TableDesc.KIND
     id: int
     database_id: int
     schema_id: int
@@ -455,6 +470,7 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
 class ExtensionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="extension"):
     """An installed extension. Its members are built in (`functions.extensions`), and are named in its schema."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("extension", "pg_extension")
     id: int
     database_id: int
     schema_id: int
@@ -477,6 +493,7 @@ class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="database"):
+    KIND: ClassVar[ObjectKind] = ObjectKind("database", "pg_database", "CTc", "Tc")
     id: int
     name: str
     owner_id: int = ROOT_ROLE_ID
@@ -496,6 +513,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
     """A schema; `public` is one descriptor shared by all databases (its relations name their database)."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("schema", "pg_namespace", "UC")
     id: int
     name: str
     owner_id: int = ROOT_ROLE_ID
@@ -516,6 +534,7 @@ class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
 class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
     """A role. The defaults describe the two bootstrap roles, which are stored without these fields."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("role", "pg_authid")
     id: int
     name: str
     superuser: bool = True
@@ -572,6 +591,7 @@ class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
 class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
     """An enumerated type, its labels in order; a domain, which has `base_oid`; or a composite type."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("type", "pg_type", "U", "U")
     id: int
     database_id: int
     schema_id: int
@@ -631,6 +651,7 @@ class AggregateDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="function"):
     """A function or procedure, identified by its schema, name and input types."""
 
+    KIND: ClassVar[ObjectKind] = ObjectKind("function", "pg_proc", "X", "X")
     id: int
     database_id: int
     schema_id: int
@@ -673,17 +694,8 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
         return "procedure" if self.procedure else "aggregate" if self.aggregate else "function"
 
 
-Descriptor = (
-    TableDesc
-    | SequenceDesc
-    | ViewDesc
-    | DatabaseDesc
-    | SchemaDesc
-    | RoleDesc
-    | TypeDesc
-    | FunctionDesc
-    | ExtensionDesc
-)
+SchemaObject = TableDesc | SequenceDesc | ViewDesc | TypeDesc | FunctionDesc | ExtensionDesc
+Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)
 _decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(

@@ -24,6 +24,7 @@ from txndb.sql.catalog.descriptors import (
     IndexDesc,
     RoleDesc,
     SchemaDesc,
+    SchemaObject,
     SequenceDesc,
     TableDesc,
     TypeDesc,
@@ -340,9 +341,7 @@ class Catalog:
         wanted = (database_id,) if self._lacks_public(database_id) else (0, database_id)
         return [d for d in self._list(SHARED_OBJECTS, SchemaDesc) if d.database_id in wanted]
 
-    def contents(
-        self, database_id: int
-    ) -> list[SchemaDesc | Relation | TypeDesc | FunctionDesc | ExtensionDesc]:
+    def contents(self, database_id: int) -> list[SchemaDesc | SchemaObject]:
         """Return the schemas, and then all other objects, that belong to this database alone."""
         schemas = [schema for schema in self.schemas(database_id) if schema.database_id]
         return [*schemas, *self._list(relations_of(database_id), object)]

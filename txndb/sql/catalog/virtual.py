@@ -19,6 +19,8 @@ from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, SequenceDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.registry import overloads_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
 from txndb.txn.api import Txn
@@ -254,40 +256,9 @@ class CatalogContext(msgspec.Struct, eq=False):
             raise denied(found)
 
 
-_OF_SESSION: Final = words(
-    """current_database current_setting set_config version pg_backend_pid pg_notify pg_trigger_depth txid_current
-    pg_current_xact_id txid_current_if_assigned pg_current_xact_id_if_assigned pg_is_in_recovery
-    follower_read_timestamp"""
-)
-
-
 def session_of(env: EvalContext) -> CatalogContext:
     """Return the catalog context of the session that `env` belongs to."""
     return cast(CatalogContext, env.session)
-
-
-class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
-    """A scalar function over the catalog, e.g. pg_get_userbyid(oid): `fn(context, *args)`.
-
-    `arg_oids` are exact (arguments are coerced to them); several of one name are overloads by number of arguments.
-    A strict function is not called with a NULL argument. With `columns` it returns a set: `fn` gives a list of tuples.
-    With `with_env` it gets the whole evaluation context instead of its session.
-    """
-
-    name: str
-    arg_oids: tuple[int, ...]
-    result_oid: int
-    fn: Callable[..., Any]
-    strict: bool = True
-    columns: tuple[VirtualColumn, ...] = ()
-    with_env: bool = False
-    volatile: bool = False
-    """A volatile function is evaluated at every call, and may have to wait."""
-
-    @property
-    def reads_catalog(self) -> bool:
-        """Whether a call may look anything up outside the read set, and so needs the newest catalog (rule D10)."""
-        return not self.volatile and self.name not in _OF_SESSION
 
 
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
@@ -329,7 +300,7 @@ class VirtualSchemas:
             self.register_function(function)
 
     def register_function(self, function: CatalogFunction) -> None:
-        self._functions[function.name, len(function.arg_oids)] = function
+        self._functions |= {(one.name, len(one.args)): one for one in overloads_of(function)}
 
     def find_function(self, name: str, arg_count: int) -> CatalogFunction | None:
         """The catalog function of that name and number of arguments."""

@@ -169,10 +169,8 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
     """Drop a column, with the indexes and constraints that use it."""
     column = table.column(action.name)
     if column is None or column.hidden:
-        if action.if_exists:
-            c.note(f'column "{action.name}" of relation "{table.name}" does not exist, skipping')
-            return table
-        raise sql_error("42703", f'column "{action.name}" of relation "{table.name}" does not exist')
+        c.missing("42703", f'column "{action.name}" of relation "{table.name}"', action.if_exists)
+        return table
     await drop_objects(c, [Address(table.id, "column", column.position)], cascade=action.cascade)
     return current_table(c, table)
 

@@ -288,7 +288,5 @@ async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConst
     if found:
         await drop_objects(c, found[:1], cascade=action.cascade)
         return current_table(c, table)
-    if action.if_exists:
-        c.note(f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping')
-        return table
-    raise sql_error("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
+    c.missing("42704", f'constraint "{action.name}" of relation "{table.name}"', action.if_exists)
+    return table

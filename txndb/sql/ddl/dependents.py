@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.dependencies import Address, Edge, edges_of
+from txndb.sql.catalog.acl.lists import noun
+from txndb.sql.catalog.dependencies import PARTS, Address, Edge, edges_of
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     CheckDesc,
@@ -34,18 +35,6 @@ from txndb.sql.ddl.index_columns import drop_unused_columns
 from txndb.sql.ddl.partitioning.attach import without_child
 from txndb.sql.functions.extensions import EXTENSIONS
 
-_LISTS: Final = {
-    "foreign key": ("foreign_keys", "constraint {} on {}"),
-    "check": ("checks", "constraint {} on {}"),
-    "trigger": ("triggers", "trigger {} on {}"),
-    "policy": ("policies", "policy {} on {}"),
-    "statistics": ("statistics", "statistics object {}"),
-    "index": ("named_indexes", "index {}"),
-    "default": ("columns", "default value for column {} of {}"),
-    "column": ("columns", "column {} of {}"),
-}
-"""For each kind of part: the field of its object that lists it, and how messages describe it."""
-
 
 def _key_of(part: Any) -> object:
     return (
@@ -58,7 +47,7 @@ def _key_of(part: Any) -> object:
 
 
 def _part_at(catalog: Catalog, address: Address) -> Any:
-    parts = getattr(catalog.descriptors[address.object_id], _LISTS[address.part][0])
+    parts = getattr(catalog.descriptors[address.object_id], PARTS[address.part].field)
     return next(part for part in parts if _key_of(part) == address.key)
 
 
@@ -68,16 +57,14 @@ def describe(c: DdlContext, address: Address) -> str:
     if isinstance(found, FunctionDesc):
         whole = f"function {signature_of(c.catalog, found)}"
     elif isinstance(found, TableDesc | ViewDesc | SequenceDesc | TypeDesc):
-        kind = type(found).__struct_config__.tag
-        kind = "materialized view" if isinstance(found, TableDesc) and found.query else kind
-        whole = f"{kind} {qualified(c.catalog, found, c.info.search_path)}"
+        whole = f"{noun(found)} {qualified(c.catalog, found, c.info.search_path)}"
     else:
-        whole = f"{found.__struct_config__.tag} {found.name}"
-    if address.part not in _LISTS:
+        whole = f"{found.KIND.name} {found.name}"
+    if address.part not in PARTS:
         return whole
     part = _part_at(c.catalog, address)
     is_constraint = isinstance(part, IndexDesc) and part.constraint
-    return _LISTS["check" if is_constraint else address.part][1].format(part.name, whole)
+    return PARTS["check" if is_constraint else address.part].description.format(part.name, whole)
 
 
 def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
@@ -143,7 +130,7 @@ async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: 
 def _turn(c: DdlContext, address: Address) -> tuple[int, bool]:
     """Columns go last. Before them goes the primary key, whose removal gives the other indexes new ids."""
     found = c.catalog.descriptors[address.object_id]
-    return list(_LISTS).index(address.part), isinstance(found, TableDesc) and address.key == found.primary.id
+    return list(PARTS).index(address.part), isinstance(found, TableDesc) and address.key == found.primary.id
 
 
 def _remove_object(c: DdlContext, found: Descriptor) -> None:
@@ -170,7 +157,7 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
 
 
 async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
-    part, field = _part_at(c.catalog, address), _LISTS[address.part][0]
+    part, field = _part_at(c.catalog, address), PARTS[address.part].field
     match address.part:
         case "index" if part is owner.primary:
             return await without_primary_key(c, owner)

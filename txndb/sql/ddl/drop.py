@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.acl.lists import TRUNCATE
+from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
@@ -33,9 +33,7 @@ from txndb.versions import Since
 def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
     found = c.catalog.database(name.name)
     if found is None:
-        if not if_exists:
-            raise sql_error("3D000", f'database "{name.name}" does not exist')
-        c.note(f'database "{name.name}" does not exist, skipping')
+        c.missing("3D000", f'database "{name.name}"', if_exists)
         return
     if recorded(found).get("datistemplate"):
         raise sql_error("42809", "cannot drop a template database")
@@ -99,15 +97,9 @@ def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | Non
         found = maybe_table(c.catalog, c.info, name)  # it raises for an index
     if found is None:
         _missing_schema(c, name, node.if_exists)
-        if not node.if_exists:
-            raise sql_error("42P01", f'{kind} "{name.name}" does not exist')
-        c.note(f'{kind} "{name.name}" does not exist, skipping')
+        c.missing("42P01", f'{kind} "{name.name}"', node.if_exists)
         return None
-    actual = (
-        "materialized view"
-        if isinstance(found, TableDesc) and found.query
-        else str(found.__struct_config__.tag)
-    )
+    actual = noun(found)
     if actual != kind:
         raise sql_error(
             "42809",
@@ -138,9 +130,7 @@ def _index(c: DdlContext, name: ast.Name, if_exists: bool) -> Address | None:
         ):
             raise sql_error("42809", f'"{name.name}" is not an index')
         _missing_schema(c, name, if_exists)
-        if not if_exists:
-            raise sql_error("42704", f'index "{name.name}" does not exist')
-        c.note(f'index "{name.name}" does not exist, skipping')
+        c.missing("42704", f'index "{name.name}"', if_exists)
         return None
     table, index = found
     if index.constraint or index.id == table.primary.id:

@@ -64,10 +64,8 @@ def _must_not_be_reserved(name: str) -> None:
 def find_schema(c: DdlContext, name: str, *, if_exists: bool = False) -> SchemaDesc | None:
     """Return a stored schema. If it is missing, raise 3F000, or send a notice with `if_exists`."""
     found = c.catalog.schema(name, c.info.database_id)
-    if found is None and not if_exists:
-        raise sql_error("3F000", f'schema "{name}" does not exist')
     if found is None:
-        c.note(f'schema "{name}" does not exist, skipping')
+        c.missing("3F000", f'schema "{name}"', if_exists)
     return found
 
 
@@ -78,9 +76,7 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
     if found is None:
         if name.schema is not None and not if_exists:
             find_schema(c, name.schema)
-        if not if_exists:
-            raise sql_error("42P01", f'relation "{name}" does not exist')
-        c.note(f'relation "{name}" does not exist, skipping')
+        c.missing("42P01", f'relation "{name}"', if_exists)
         return None
     is_filled = isinstance(found, TableDesc) and bool(found.query)
     if not isinstance(found, _KINDS[kind]) or is_filled != (kind == "MATERIALIZED VIEW"):

@@ -80,10 +80,8 @@ async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
             c.acl_checker.must_own(table, f"statistics object {old.name}")
             left = [_changed(c, table, one, node) if one is old else one for one in table.statistics]
             c.apply([replace(table, statistics=tuple(filter(None, left)))])
-        elif node.if_exists:
-            c.note(f'statistics object "{name}" does not exist, skipping')
         else:
-            raise sql_error("42704", f'statistics object "{name}" does not exist')
+            c.missing("42704", f'statistics object "{name}"', node.if_exists)
     return {"COMMENT": "COMMENT", "DROP": "DROP STATISTICS"}.get(node.verb, "ALTER STATISTICS")
 
 

@@ -62,9 +62,7 @@ def find_type_named(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -
         found = c.catalog.type(c.info.database_id, name.name, schema_found.id)
         if found is not None:
             return found
-    if not if_exists:
-        raise sql_error("42704", f'type "{name}" does not exist')
-    c.note(f'type "{name}" does not exist, skipping')
+    c.missing("42704", f'type "{name}"', if_exists)
     return None
 
 

@@ -6,16 +6,18 @@ that has to wait for it does so in place (`sql.bridge`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from functools import partial
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.names import by_oid
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, SessionInfo
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.sequence_cache import BLOCK_NUMBERS, Counter, SequenceCache
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.types.core import BOOL, INT8, OID, REGCLASS
 
 __all__ = ["BLOCK_NUMBERS", "SequenceState", "sequence_functions"]
 
@@ -147,20 +149,14 @@ def _state(context: CatalogContext) -> SequenceState:
     return state
 
 
-def sequence_functions() -> list[CatalogFunction]:
-    """nextval, currval, lastval, setval, and the functions that read a counter."""
-    regclass, int8, boolean = 2205, 20, 16
-    rows: list[tuple[str, tuple[int, ...], Callable[..., Any]]] = [
-        ("nextval", (regclass,), _nextval),
-        ("currval", (regclass,), _currval),
-        ("lastval", (), _lastval),
-        ("setval", (regclass, int8), _setval),
-        ("setval", (regclass, int8, boolean), _setval_called),
-        ("pg_sequence_last_value", (regclass,), _last_value),
-        ("pg_sequence_next", (26,), lambda *a: _counter(*a).last_value),
-    ]
-    made = [CatalogFunction(name, args, int8, fn, volatile=True) for name, args, fn in rows]
-    called = CatalogFunction(
-        "pg_sequence_called", (26,), boolean, lambda *a: _counter(*a).is_called, volatile=True
-    )
-    return [*made, called]
+def sequence_functions() -> Iterator[CatalogFunction]:
+    """Yield nextval, currval, lastval, setval, and the functions that read a counter."""
+    f = partial(CatalogFunction, volatility="v")
+    yield f("nextval", (REGCLASS,), INT8, _nextval)
+    yield f("currval", (REGCLASS,), INT8, _currval)
+    yield f("lastval", (), INT8, _lastval)
+    yield f("setval", (REGCLASS, INT8), INT8, _setval)
+    yield f("setval", (REGCLASS, INT8, BOOL), INT8, _setval_called)
+    yield f("pg_sequence_last_value", (REGCLASS,), INT8, _last_value)
+    yield f("pg_sequence_next", (OID,), INT8, lambda *args: _counter(*args).last_value)
+    yield f("pg_sequence_called", (OID,), BOOL, lambda *args: _counter(*args).is_called)

@@ -145,6 +145,27 @@ class Aggregate(Builtin):
     """It is called with WITHIN GROUP. The aggregated argument comes first, then the direct ones."""
 
 
+@dataclass(frozen=True, slots=True)
+class WindowFunction(Builtin):
+    """A function that needs OVER. `executor.operators.window` computes it over the rows of a partition."""
+
+
+@dataclass(frozen=True, slots=True)
+class CatalogFunction(Function):
+    """A function that takes a `CatalogContext` first, such as pg_get_userbyid. The layer that implements it registers
+    it with `VirtualSchemas`. Its overloads differ in their numbers of arguments, which are coerced as on assignment."""
+
+    _: KW_ONLY
+    volatility: Literal["i", "s", "v"] = "s"
+    """A volatile function is evaluated at every call, and may have to wait."""
+    columns: tuple[tuple[SqlType, str], ...] = ()
+    """With columns it returns a set, as a list of tuples."""
+    with_env: bool = False
+    """Whether it takes the whole `EvalContext` instead."""
+    reads_catalog: bool = True
+    """Whether a stable function may look up anything, and so needs the newest catalog (rule D10)."""
+
+
 def skip_null(merge: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
     """Make a `step` or `combine` function for an aggregate whose state is None until it has seen a row."""
     return lambda a, b: b if a is None else a if b is None else merge(a, b)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, Literal, TypeVar
 
@@ -25,8 +26,9 @@ from txndb.sql.functions import (
     statistics,
     string,
     text_search,
+    window,
 )
-from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, SetFunction
+from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, SetFunction, WindowFunction
 from txndb.sql.types.core import type_extension
 
 B = TypeVar("B", bound=Builtin)
@@ -51,6 +53,7 @@ _DECLARED: Final[tuple[Builtin, ...]] = (
     *statistics.BUILTINS,
     *string.BUILTINS,
     *text_search.BUILTINS,
+    *window.BUILTINS,
 )
 
 
@@ -61,8 +64,17 @@ def volatility_of(function: Function, needs: str | None) -> Literal["i", "s", "v
     return "v" if needs in ("clock", "rand") or function.volatility == "v" else "s"
 
 
+def overloads_of(declared: B) -> Iterator[B]:
+    """Yield an overload for each alias and each possible number of arguments."""
+    types = declared.arg_types
+    for name in (declared.name, *declared.aliases):
+        for count in range(len(types) - declared.optional, len(types) + 1):
+            same = name == declared.name and count == len(types)
+            yield declared if same else replace(declared, name=name, arg_types=types[:count])
+
+
 def _by_name(kind: type[B]) -> dict[str, list[B]]:
-    """Index the records of one kind, with an overload for each alias and each possible number of arguments."""
+    """Index the records of one kind by the names of their overloads."""
     table: dict[str, list[B]] = {}
     for declared in _DECLARED:
         if type(declared) is not kind:
@@ -72,12 +84,8 @@ def _by_name(kind: type[B]) -> dict[str, list[B]]:
         if declared.args and (extension := type_extension(declared.args[0])):
             declared = replace(declared, extension=extension)
         assert isinstance(declared, kind)
-        types = declared.arg_types
-        for name in (declared.name, *declared.aliases):
-            for count in range(len(types) - declared.optional, len(types) + 1):
-                same = name == declared.name and count == len(types)
-                overload = declared if same else replace(declared, name=name, arg_types=types[:count])
-                table.setdefault(name, []).append(overload)
+        for overload in overloads_of(declared):
+            table.setdefault(overload.name, []).append(overload)
     return table
 
 
@@ -85,6 +93,7 @@ FUNCTIONS: Final = _by_name(Function)
 OPERATORS: Final = _by_name(Operator)
 SET_FUNCTIONS: Final = _by_name(SetFunction)
 AGGREGATES: Final = _by_name(Aggregate)
+WINDOW_FUNCTIONS: Final = _by_name(WindowFunction)
 
 ORDERED_SETS: Final = frozenset(name for name, overloads in AGGREGATES.items() if overloads[0].ordered_set)
 PARAMETERS: Final = {one.name: one.parameters for one in _DECLARED if one.parameters}

@@ -28,29 +28,17 @@ from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, check_length, syntax_error, tokenize
 
 _UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
-_SUPPORTED_OBJECTS: Final = {
-    "create": words(
-        "table index unique unlogged temp temporary local global database schema view sequence materialized type domain"
-        " extension role user group policy"
-    ),
-    "drop": words(
-        "table index database sequence schema view materialized type domain extension role user group policy owned"
-    ),
-    "alter": words(
-        "role user group policy default table index sequence schema view materialized type extension"
-    ),
-}
+_DDL_VERBS: Final = words("create drop alter")
 _TWO_WORDS: Final = words(
     """access event foreign materialized operator text user default large procedural trusted"""
 )
 _OBJECTS: Final = words(
-    """access aggregate cast collation constraint conversion default domain event extension foreign function group
+    """access aggregate cast collation conversion default domain event extension foreign function group
     language large materialized operator owned policy procedural procedure publication recursive role routine rule
     schema sequence server statistics subscription system tablespace text transform trigger trusted type user view"""
 )
 _UNSUPPORTED_GRANT_KINDS: Final = words("language tablespace large foreign parameter")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
-_ROUTINES: Final = words("function procedure routine trigger constraint domain aggregate statistics")
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 
 
@@ -112,6 +100,7 @@ def _statement(sql: str, tokens: list[Token]) -> ast.Statement:
     try:
         tree = _parser().parse(sql, tokens, ctx)
     except SqlError as error:
+        _reject_unsupported_object(sql, tokens)
         _reject_unsupported_clause(tokens, error)
         raise
     assert isinstance(tree, ast.Statement), "the start rule is a statement"
@@ -175,8 +164,21 @@ def _reject_unsupported_statement(tokens: list[Token]) -> None:
         return
     if word in _UNSUPPORTED_FIRST:
         raise FeatureNotSupportedError(f"{word.upper()} is not supported yet", position=first.start + 1)
-    supported = _SUPPORTED_OBJECTS.get(word)
-    if supported is None:
+
+
+def _in_grammar(sql: str, prefix: list[Token], end: Token) -> bool:
+    """Whether some statement begins with these tokens."""
+    try:
+        _parser().parse(sql, [*prefix, end], ParseContext(sql))
+    except SqlError as error:
+        return error.position > prefix[-1].start + 1
+    return True
+
+
+def _reject_unsupported_object(sql: str, tokens: list[Token]) -> None:
+    """Raise 0A000 instead of a syntax error if the grammar lacks this DDL for a kind of object that PostgreSQL has."""
+    first, word = tokens[0], tokens[0].value
+    if first.kind.lower() not in _DDL_VERBS:
         return
     at = 1
     while word == "create" and tokens[at].value in _CREATE_PREFIXES:
@@ -186,7 +188,7 @@ def _reject_unsupported_statement(tokens: list[Token]) -> None:
         ["user", "mapping", "for"],
         ["user", "mapping", "if"],
     )
-    if (kind.value in supported and not mapping) or kind.value in _ROUTINES or kind.value not in _OBJECTS:
+    if kind.value not in _OBJECTS or (not mapping and _in_grammar(sql, [first, kind], tokens[-1])):
         return
     name = kind.value
     if kind.value in _TWO_WORDS and tokens[at + 1].kind != "EOF":
@@ -222,7 +224,7 @@ def _reject_unsupported_clause(tokens: list[Token], error: SqlError) -> None:
     if first == "alter" and second == "table" and at.value in _UNSUPPORTED_ACTIONS:
         what = f"ALTER TABLE … {at.value.upper()}"
     elif (
-        (first in _SUPPORTED_OBJECTS and second in ("aggregate", "statistics"))
+        (first in _DDL_VERBS and second in ("aggregate", "statistics"))
         or first == "reindex"
         or (first == "alter" and (second == "database" or (second in ("role", "user") and at.kind == "ALL")))
     ):

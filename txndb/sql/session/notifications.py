@@ -15,12 +15,13 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Literal, NamedTuple, Protocol, cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, SessionInfo, VirtualColumn
-from txndb.sql.types.core import TEXT
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.types.core import TEXT, VOID
 from txndb.versions import Since
 
 PAYLOAD_BYTES_MAX: Final = 7_999
@@ -31,8 +32,6 @@ WAITING_MAX: Final = 1_000_000
 """The most unread notifications of a session. Further ones are dropped, and the session is told so."""
 NO_DATABASE: Final = 0
 """The database id of internal notifications. Sessions cannot listen on it."""
-
-_VOID: Final = 2278
 
 
 class Notification(NamedTuple):
@@ -220,10 +219,8 @@ def _channels(context: CatalogContext) -> list[tuple[str]]:
     return [(channel,) for channel in context.info.inbox.channels]
 
 
-def notification_functions() -> list[CatalogFunction]:
-    """Return pg_notify(channel, payload) and pg_listening_channels()."""
-    named = (VirtualColumn("pg_listening_channels", TEXT.oid),)
-    return [
-        CatalogFunction("pg_notify", (TEXT.oid, TEXT.oid), _VOID, _notify, strict=False),
-        CatalogFunction("pg_listening_channels", (), TEXT.oid, _channels, columns=named),
-    ]
+def notification_functions() -> Iterator[CatalogFunction]:
+    yield CatalogFunction("pg_notify", (TEXT, TEXT), VOID, _notify, strict=False, reads_catalog=False)
+    yield CatalogFunction(
+        "pg_listening_channels", (), TEXT, _channels, columns=((TEXT, "pg_listening_channels"),)
+    )

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, ClusterSessions
-from txndb.sql.types.core import BOOL, INT4, INT8
+from txndb.sql.catalog.virtual import CatalogContext, ClusterSessions
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.types.core import BOOL, INT4, INT8, array_of
 
 LOOK_AGAIN_S: Final = 0.05
 
@@ -150,12 +152,8 @@ def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
     return wait(find())
 
 
-def session_functions() -> list[CatalogFunction]:
-    """Return pg_cancel_backend, pg_terminate_backend and pg_blocking_pids."""
-    rows = (
-        ("pg_cancel_backend", (INT4.oid,), BOOL.oid, _signalling(terminate=False)),
-        ("pg_terminate_backend", (INT4.oid,), BOOL.oid, _signalling(terminate=True)),
-        ("pg_terminate_backend", (INT4.oid, INT8.oid), BOOL.oid, _signalling(terminate=True)),
-        ("pg_blocking_pids", (INT4.oid,), INT4.array, _blocking_pids),
-    )
-    return [CatalogFunction(name, args, result, fn, volatile=True) for name, args, result, fn in rows]
+def session_functions() -> Iterator[CatalogFunction]:
+    f = partial(CatalogFunction, volatility="v")
+    yield f("pg_cancel_backend", (INT4,), BOOL, _signalling(terminate=False))
+    yield f("pg_terminate_backend", (INT4, INT8), BOOL, _signalling(terminate=True), optional=1)
+    yield f("pg_blocking_pids", (INT4,), array_of(INT4), _blocking_pids)

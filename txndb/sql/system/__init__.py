@@ -19,7 +19,9 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.virtual import CatalogFunction, VirtualSchemas, VirtualTable
+from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.registry import overloads_of
 from txndb.sql.system import (
     activity,
     builtin,
@@ -37,8 +39,9 @@ from txndb.sql.system import (
     views,
 )
 from txndb.sql.system.builtin import Builtins, Function
-from txndb.sql.system.functions import catalog_functions, function_functions
+from txndb.sql.system.functions import function_functions, general_functions
 from txndb.sql.system.names import BuiltinNames
+from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, read_relations, virtual_table
 from txndb.sql.system.routines import (
     info_parameters,
@@ -47,7 +50,7 @@ from txndb.sql.system.routines import (
     stored_procs,
     with_user_functions,
 )
-from txndb.sql.system.statistics import pg_statistic_ext
+from txndb.sql.system.statistics import pg_statistic_ext, statistics_functions
 from txndb.sql.system.triggers import info_triggered_update_columns, info_triggers, pg_trigger
 
 _MAKERS: Final[dict[str, Maker]] = {
@@ -117,6 +120,17 @@ _SESSION_MAKERS: Final[dict[str, Maker]] = {
 }
 
 
+def catalog_functions() -> list[CatalogFunction]:
+    """Return all catalog functions except those that describe the built-in ones."""
+    subjects = (
+        comments.comment_functions,
+        partitions.partition_functions,
+        privilege_functions,
+        statistics_functions,
+    )
+    return [*general_functions(), *(one for functions in subjects for one in functions())]
+
+
 def system_schemas() -> VirtualSchemas:
     """Return a node's registry of all system relations and catalog functions."""
     tables, functions, names = _built_in()
@@ -129,7 +143,11 @@ def system_schemas() -> VirtualSchemas:
 def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames]:
     """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
-    builtins = Builtins(Function(0, f.name, f.arg_oids, f.result_oid, "f", f.strict, "s") for f in functions)
+    builtins = Builtins(
+        Function(0, f.name, f.args, f.result.oid, "f", f.strict, "s")
+        for one in functions
+        for f in overloads_of(one)
+    )
     makers: dict[str, Maker] = {
         **_MAKERS,
         **roles.MAKERS,

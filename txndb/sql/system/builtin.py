@@ -9,7 +9,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, count
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,7 +31,7 @@ from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.functions.definition import Operator
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS
-from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS
+from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View
@@ -207,8 +207,9 @@ def _registered_functions() -> Iterator[Function]:
                 table is SET_FUNCTIONS,
                 f.extension,
             )
-    for a in chain.from_iterable(AGGREGATES.values()):
-        yield Function(0, a.name, a.args, a.result.oid, "a", False, extension=a.extension)
+    for a in chain(*AGGREGATES.values(), *WINDOW_FUNCTIONS.values()):
+        kind = "a" if a.name in AGGREGATES else "w"
+        yield Function(0, a.name, a.args, a.result.oid, kind, False, extension=a.extension)
 
 
 def _type_functions() -> Iterator[Function]:
@@ -392,13 +393,8 @@ def pg_enum(view: View) -> Iterator[Row]:
 
 
 def operator_oid(operator: Operator) -> int:
-    """Return an oid that depends only on the operator's symbol and operand types."""
-    return _hashed_oid(f"{operator.name}{operator.args}")
-
-
-def _hashed_oid(signature: str) -> int:
-    """Return an oid for a row that is never stored. It is above those of all stored objects and their types."""
-    return 1 << 31 | zlib.crc32(signature.encode()) >> 1
+    """Return a hash of the operator's symbol and operand types. It is above the oids of stored objects and types."""
+    return 1 << 31 | zlib.crc32(f"{operator.name}{operator.args}".encode()) >> 1
 
 
 def pg_operator(view: View) -> Iterator[Row]:
@@ -417,9 +413,13 @@ def pg_operator(view: View) -> Iterator[Row]:
 
 
 def pg_cast(view: View) -> Iterator[Row]:
+    """An oid is a hash of the two types, or the next free one. pg_dump would dump a cast with the oid of a user's."""
+    taken: set[int] = set()
     for source, target, context, changes in sorted(all_casts()):
+        first = 1 + zlib.crc32(f"{source}::{target}".encode()) % _HASHED_OIDS.stop
+        taken.add(oid := next(one for one in count(first) if one not in taken))
         yield {
-            "oid": _hashed_oid(f"{source}::{target}"),
+            "oid": oid,
             "castsource": source,
             "casttarget": target,
             "castcontext": context[0],

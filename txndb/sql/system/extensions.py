@@ -9,8 +9,6 @@ from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.system.relations import Maker, Row, View
 
-PG_EXTENSION: Final = 3079
-
 
 def extension_oid(found: ExtensionDesc) -> int:
     """plpgsql keeps its fixed oid, by which pg_dump knows that every database has it."""

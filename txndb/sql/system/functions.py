@@ -19,10 +19,10 @@ from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, Sequen
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.readset import relations_of
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable, session_of
+from txndb.sql.catalog.virtual import CatalogContext, VirtualTable, session_of
+from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.system.builtin import Builtins, type_names
-from txndb.sql.system.comments import comment_functions
 from txndb.sql.system.domains import domain_checks
 from txndb.sql.system.extensions import available_extensions
 from txndb.sql.system.objects import (
@@ -37,18 +37,38 @@ from txndb.sql.system.objects import (
     index_definition,
     indexes_of,
 )
-from txndb.sql.system.partitions import bound_definition, partition_functions
-from txndb.sql.system.privileges import privilege_functions
-from txndb.sql.system.statistics import statistics_functions
+from txndb.sql.system.partitions import bound_definition
 from txndb.sql.system.triggers import trigger_definition
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import USER_TYPES, format_type
+from txndb.sql.types.core import (
+    ACLITEM,
+    ANY,
+    BOOL,
+    CHAR_INTERNAL,
+    INET,
+    INT2,
+    INT2VECTOR,
+    INT4,
+    INT8,
+    NAME,
+    OID,
+    RECORD,
+    REGCLASS,
+    REGNAMESPACE,
+    REGPROC,
+    REGPROCEDURE,
+    REGROLE,
+    REGTYPE,
+    TEXT,
+    TEXT_ARRAY,
+    TIMESTAMPTZ,
+    USER_TYPES,
+    array_of,
+    format_type,
+)
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
 
-_ANY: Final = 2276
-_BOOL, _NAME, _INT8, _INT4, _TEXT, _OID = 16, 19, 20, 23, 25, 26
-_REGCLASS, _REGTYPE, _REGPROC, _REGNAMESPACE, _REGROLE = 2205, 2206, 24, 4089, 4096
 _UTF8: Final = 6
 _EPOCH_2000_US: Final = 946_684_800_000_000
 
@@ -407,31 +427,26 @@ Rows = Iterator[CatalogFunction]
 
 def _described() -> Rows:
     f = CatalogFunction
-    yield f("format_type", (_OID, _INT4), _TEXT, _format_type, strict=False)
-    yield f("pg_get_userbyid", (_OID,), _NAME, _role_name)
-    yield f("pg_get_expr", (_TEXT, _OID), _TEXT, _text_itself, with_env=True)
-    yield f("pg_get_expr", (_TEXT, _OID, _BOOL), _TEXT, _text_itself, with_env=True)
-    yield f("pg_get_indexdef", (_OID,), _TEXT, _index_definition)
-    yield f("pg_get_indexdef", (_OID, _INT4, _BOOL), _TEXT, _index_part)
-    yield f("pg_get_constraintdef", (_OID,), _TEXT, _constraint)
-    yield f("pg_get_constraintdef", (_OID, _BOOL), _TEXT, _constraint)
-    yield f("pg_get_serial_sequence", (_TEXT, _TEXT), _TEXT, _serial_sequence)
-    for more in ((), (_BOOL,)):
-        yield f("pg_get_viewdef", (_ANY, *more), _TEXT, _view_definition)
-        yield f("pg_get_triggerdef", (_OID, *more), _TEXT, trigger_definition)
-        yield f("pg_get_ruledef", (_ANY, *more), _TEXT, _nothing)
-    yield from statistics_functions()
+    yield f("format_type", (OID, INT4), TEXT, _format_type, strict=False)
+    yield f("pg_get_userbyid", (OID,), NAME, _role_name)
+    yield f("pg_get_expr", (TEXT, OID, BOOL), TEXT, _text_itself, with_env=True, optional=1)
+    yield f("pg_get_indexdef", (OID,), TEXT, _index_definition)
+    yield f("pg_get_indexdef", (OID, INT4, BOOL), TEXT, _index_part)
+    yield f("pg_get_constraintdef", (OID, BOOL), TEXT, _constraint, optional=1)
+    yield f("pg_get_serial_sequence", (TEXT, TEXT), TEXT, _serial_sequence)
+    yield f("pg_get_viewdef", (ANY, BOOL), TEXT, _view_definition, optional=1)
+    yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition, optional=1)
+    yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _nothing, optional=1)
     for name in ("pg_get_function_sqlbody", "pg_get_functiondef"):
-        yield f(name, (_OID,), _TEXT, _nothing)
-    yield from comment_functions()
-    yield f("pg_relation_is_publishable", (_REGCLASS,), _BOOL, _publishable)
-    yield f("pg_table_is_visible", (_OID,), _BOOL, table_is_visible)
-    yield f("pg_type_is_visible", (_OID,), _BOOL, type_is_visible)
-    yield f("acldefault", (18, _OID), 1034, _default_acl)
+        yield f(name, (OID,), TEXT, _nothing)
+    yield f("pg_relation_is_publishable", (REGCLASS,), BOOL, _publishable)
+    yield f("pg_table_is_visible", (OID,), BOOL, table_is_visible)
+    yield f("pg_type_is_visible", (OID,), BOOL, type_is_visible)
+    yield f("acldefault", (CHAR_INTERNAL, OID), array_of(ACLITEM), _default_acl)
     for kind in ("operator", "opclass", "opfamily", "collation", "conversion"):
-        yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
+        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, _visible)
     for kind in ("statistics_obj", "ts_config", "ts_dict", "ts_parser", "ts_template"):
-        yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
+        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, _visible)
 
 
 def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -> str | None:
@@ -484,43 +499,52 @@ _COUNTED: Final = (
 
 def _of_session() -> Rows:
     f = CatalogFunction
-    yield f("current_database", (), _NAME, lambda context: context.info.database)
-    yield f("current_schema", (), _NAME, _current_schema)
-    yield f("current_schemas", (_BOOL,), 1003, _current_schemas)
-    yield f("version", (), _TEXT, _version)
-    yield f("pg_backend_pid", (), _INT4, lambda context: context.info.backend_pid)
-    yield f("current_setting", (_TEXT,), _TEXT, _setting)
-    yield f("current_setting", (_TEXT, _BOOL), _TEXT, _setting)
-    yield f("set_config", (_TEXT, _TEXT, _BOOL), _TEXT, _set_config, strict=False)
+    yield f("current_database", (), NAME, lambda context: context.info.database, reads_catalog=False)
+    yield f("current_schema", (), NAME, _current_schema)
+    yield f("current_schemas", (BOOL,), array_of(NAME), _current_schemas)
+    yield f("version", (), TEXT, _version, reads_catalog=False)
+    yield f("pg_backend_pid", (), INT4, lambda context: context.info.backend_pid, reads_catalog=False)
+    yield f("current_setting", (TEXT, BOOL), TEXT, _setting, optional=1, reads_catalog=False)
+    yield f("set_config", (TEXT, TEXT, BOOL), TEXT, _set_config, strict=False, volatility="v")
     for name in ("txid_current", "pg_current_xact_id"):
-        yield f(name, (), _INT8, _transaction_number, with_env=True)
+        yield f(name, (), INT8, _transaction_number, with_env=True, reads_catalog=False)
     for name in ("txid_current_if_assigned", "pg_current_xact_id_if_assigned"):
-        yield f(name, (), _INT8, _assigned_number, with_env=True)
+        yield f(name, (), INT8, _assigned_number, with_env=True, reads_catalog=False)
     yield f(
-        "pg_postmaster_start_time", (), 1184, lambda context: context.info.node_started_us - _EPOCH_2000_US
+        "pg_postmaster_start_time",
+        (),
+        TIMESTAMPTZ,
+        lambda context: context.info.node_started_us - _EPOCH_2000_US,
     )
-    yield f("pg_is_in_recovery", (), _BOOL, _constant(False))
-    yield f("pg_my_temp_schema", (), _OID, _my_temporary)
-    yield f("pg_is_other_temp_schema", (_OID,), _BOOL, _other_temporary)
+    yield f("pg_is_in_recovery", (), BOOL, _constant(False), reads_catalog=False)
+    yield f("pg_my_temp_schema", (), OID, _my_temporary)
+    yield f("pg_is_other_temp_schema", (OID,), BOOL, _other_temporary)
     for what in _COUNTED:
-        yield f(f"pg_stat_get_{what}", (_OID,), _INT8, _constant(0))
-    yield f("pg_trigger_depth", (), _INT4, lambda env: env.routines.trigger_depth, with_env=True)
-    yield f("pg_blocking_pids", (_INT4,), 1007, _constant([]))
-    yield f("pg_tablespace_location", (_OID,), _TEXT, _constant(""))
-    yield f("pg_encoding_to_char", (_INT4,), _NAME, lambda context, code: "UTF8" if code == _UTF8 else "")
-    yield f("pg_char_to_encoding", (_NAME,), _INT4, _encoding_number)
-    yield f("getdatabaseencoding", (), _NAME, _constant("UTF8"))
+        yield f(f"pg_stat_get_{what}", (OID,), INT8, _constant(0))
     yield f(
-        "pg_client_encoding", (), _NAME, lambda context: _setting(context, "client_encoding", True) or "UTF8"
+        "pg_trigger_depth",
+        (),
+        INT4,
+        lambda env: env.routines.trigger_depth,
+        with_env=True,
+        reads_catalog=False,
+    )
+    yield f("pg_blocking_pids", (INT4,), array_of(INT4), _constant([]))
+    yield f("pg_tablespace_location", (OID,), TEXT, _constant(""))
+    yield f("pg_encoding_to_char", (INT4,), NAME, lambda context, code: "UTF8" if code == _UTF8 else "")
+    yield f("pg_char_to_encoding", (NAME,), INT4, _encoding_number)
+    yield f("getdatabaseencoding", (), NAME, _constant("UTF8"))
+    yield f(
+        "pg_client_encoding", (), NAME, lambda context: _setting(context, "client_encoding", True) or "UTF8"
     )
     for side in ("client", "server"):
-        yield f(f"inet_{side}_addr", (), 869, partial(_endpoint, side, 0))
-        yield f(f"inet_{side}_port", (), _INT4, partial(_endpoint, side, 1))
-    for name, result in (("regclass", _REGCLASS), ("regtype", _REGTYPE), ("regproc", _REGPROC)):
-        yield f(f"to_{name}", (_TEXT,), result, _to_reg(name))
-    yield f("to_regprocedure", (_TEXT,), 2202, _to_reg("regprocedure"))
-    yield f("to_regnamespace", (_TEXT,), _REGNAMESPACE, _to_reg("regnamespace"))
-    yield f("to_regrole", (_TEXT,), _REGROLE, _to_reg("regrole"))
+        yield f(f"inet_{side}_addr", (), INET, partial(_endpoint, side, 0))
+        yield f(f"inet_{side}_port", (), INT4, partial(_endpoint, side, 1))
+    for name, result in (("regclass", REGCLASS), ("regtype", REGTYPE), ("regproc", REGPROC)):
+        yield f(f"to_{name}", (TEXT,), result, _to_reg(name))
+    yield f("to_regprocedure", (TEXT,), REGPROCEDURE, _to_reg("regprocedure"))
+    yield f("to_regnamespace", (TEXT,), REGNAMESPACE, _to_reg("regnamespace"))
+    yield f("to_regrole", (TEXT,), REGROLE, _to_reg("regrole"))
 
 
 def _encoding_number(context: CatalogContext, name: str) -> int:
@@ -528,13 +552,13 @@ def _encoding_number(context: CatalogContext, name: str) -> int:
 
 
 def _sizes() -> Rows:
-    yield CatalogFunction("pg_size_bytes", (_TEXT,), _INT8, lambda context, text: size_of_text(text))
-    yield CatalogFunction("pg_size_pretty", (_INT8,), _TEXT, lambda context, size: size_text(size))
+    yield CatalogFunction("pg_size_bytes", (TEXT,), INT8, lambda context, text: size_of_text(text))
+    yield CatalogFunction("pg_size_pretty", (INT8,), TEXT, lambda context, size: size_text(size))
     for name in ("pg_table_size", "pg_relation_size", "pg_total_relation_size", "pg_indexes_size"):
-        yield CatalogFunction(name, (_REGCLASS,), _INT8, _nothing)
-    yield CatalogFunction("pg_relation_size", (_REGCLASS, _TEXT), _INT8, _nothing)
-    yield CatalogFunction("pg_database_size", (_ANY,), _INT8, _nothing)
-    yield CatalogFunction("pg_tablespace_size", (_ANY,), _INT8, _nothing)
+        yield CatalogFunction(name, (REGCLASS,), INT8, _nothing)
+    yield CatalogFunction("pg_relation_size", (REGCLASS, TEXT), INT8, _nothing)
+    yield CatalogFunction("pg_database_size", (ANY,), INT8, _nothing)
+    yield CatalogFunction("pg_tablespace_size", (ANY,), INT8, _nothing)
 
 
 def _options(context: CatalogContext, options: list[str]) -> list[tuple[str, str | None]]:
@@ -563,27 +587,19 @@ def keyword_categories() -> list[tuple[str, str]]:
 
 def _sets() -> Rows:
     """Return the set-returning catalog functions."""
-    c = VirtualColumn
-    options = (c("option_name", _TEXT), c("option_value", _TEXT))
-    words = (c("word", _TEXT), c("catcode", 18), c("barelabel", _BOOL), c("catdesc", _TEXT))
-    yield CatalogFunction("pg_options_to_table", (1009,), 2249, _options, columns=options)
-    yield CatalogFunction("pg_get_keywords", (), 2249, _keywords, columns=words)
-    extensions = (c("name", 19), c("default_version", _TEXT), c("comment", _TEXT))
-    yield CatalogFunction("pg_available_extensions", (), 2249, available_extensions, columns=extensions)
-    pair = (c("x", 21), c("n", _INT4))
-    yield CatalogFunction("_pg_expandarray", (22,), 2249, _expanded, columns=pair)
+    f = CatalogFunction
+    options = (TEXT, "option_name"), (TEXT, "option_value")
+    words = (TEXT, "word"), (CHAR_INTERNAL, "catcode"), (BOOL, "barelabel"), (TEXT, "catdesc")
+    extensions = (NAME, "name"), (TEXT, "default_version"), (TEXT, "comment")
+    yield f("pg_options_to_table", (TEXT_ARRAY,), RECORD, _options, columns=options)
+    yield f("pg_get_keywords", (), RECORD, _keywords, columns=words)
+    yield f("pg_available_extensions", (), RECORD, available_extensions, columns=extensions)
+    yield f("_pg_expandarray", (INT2VECTOR,), RECORD, _expanded, columns=((INT2, "x"), (INT4, "n")))
 
 
-def catalog_functions() -> list[CatalogFunction]:
-    """Return all catalog functions except those of `function_functions`."""
-    return [
-        *_described(),
-        *_of_session(),
-        *privilege_functions(),
-        *_sizes(),
-        *_sets(),
-        *partition_functions(),
-    ]
+def general_functions() -> list[CatalogFunction]:
+    """Return this module's functions, except those of `function_functions`."""
+    return [*_described(), *_of_session(), *_sizes(), *_sets()]
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:
@@ -610,8 +626,8 @@ def function_functions(builtins: Builtins) -> list[CatalogFunction]:
         return not (found and found.extension and function_qualifier(context, found.extension, found.name))
 
     return [
-        CatalogFunction("pg_function_is_visible", (_OID,), _BOOL, is_visible),
-        CatalogFunction("pg_get_function_result", (_OID,), _TEXT, result),
-        CatalogFunction("pg_get_function_arguments", (_OID,), _TEXT, arguments),
-        CatalogFunction("pg_get_function_identity_arguments", (_OID,), _TEXT, arguments),
+        CatalogFunction("pg_function_is_visible", (OID,), BOOL, is_visible),
+        CatalogFunction("pg_get_function_result", (OID,), TEXT, result),
+        CatalogFunction("pg_get_function_arguments", (OID,), TEXT, arguments),
+        CatalogFunction("pg_get_function_identity_arguments", (OID,), TEXT, arguments),
     ]

@@ -52,9 +52,6 @@ from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
 from txndb.sql.types.text.strings import quote_literal
 
-PG_CLASS: Final = 1259
-PG_ATTRDEF: Final = 2604
-PG_CONSTRAINT: Final = 2606
 BOUND_OF: Final = "bound of "
 """A partition's `relpartbound` is this prefix and its id, which pg_get_expr expands."""
 HEAP: Final = 2

@@ -11,15 +11,14 @@ from txndb.sql.catalog.inheritance import ancestors_of, children_of, parent_inde
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
 from txndb.sql.system.objects import element_text
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types import format_text
-from txndb.sql.types.core import SqlType
+from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REGCLASS, TEXT, SqlType
 from txndb.sql.types.text.strings import quote_literal
-
-_BOOL, _INT4, _TEXT, _OID, _REGCLASS, _RECORD = 16, 23, 25, 26, 2205, 2249
 
 
 def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int, list[int]]]:
@@ -76,10 +75,10 @@ def _literals(env: Any, parent: TableDesc, datums: Sequence[Datum]) -> list[str]
 
 def _literal(env: Any, type_: SqlType, datum: Datum) -> str:
     value = datum_value(type_, datum)
-    if type_.oid == _BOOL:
+    if type_.oid == BOOL.oid:
         return "true" if value else "false"
     text = format_text(type_, value, env)
-    bare = text[:1].isdigit() and (type_.oid == _INT4 or (type_.name == "numeric" and "." in text))
+    bare = text[:1].isdigit() and (type_.oid == INT4.oid or (type_.name == "numeric" and "." in text))
     return text if bare else quote_literal(text)
 
 
@@ -171,10 +170,10 @@ def _tree(context: CatalogContext, oid: int) -> list[tuple[int, int | None, bool
 
 
 def partition_functions() -> Iterator[CatalogFunction]:
-    f, c = CatalogFunction, VirtualColumn
-    tree = (c("relid", _REGCLASS), c("parentrelid", _REGCLASS), c("isleaf", _BOOL), c("level", _INT4))
-    yield f("pg_get_partkeydef", (_OID,), _TEXT, _key_definition)
-    yield f("pg_get_partition_constraintdef", (_OID,), _TEXT, _constraint_definition, with_env=True)
-    yield f("pg_partition_root", (_REGCLASS,), _REGCLASS, _root)
-    yield f("pg_partition_ancestors", (_REGCLASS,), _RECORD, _ancestors, columns=tree[:1])
-    yield f("pg_partition_tree", (_REGCLASS,), _RECORD, _tree, columns=tree)
+    f = CatalogFunction
+    tree = ((REGCLASS, "relid"), (REGCLASS, "parentrelid"), (BOOL, "isleaf"), (INT4, "level"))
+    yield f("pg_get_partkeydef", (OID,), TEXT, _key_definition)
+    yield f("pg_get_partition_constraintdef", (OID,), TEXT, _constraint_definition, with_env=True)
+    yield f("pg_partition_root", (REGCLASS,), REGCLASS, _root)
+    yield f("pg_partition_ancestors", (REGCLASS,), RECORD, _ancestors, columns=tree[:1])
+    yield f("pg_partition_tree", (REGCLASS,), RECORD, _tree, columns=tree)

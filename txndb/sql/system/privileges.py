@@ -24,17 +24,18 @@ from txndb.sql.catalog.acl.lists import (
 )
 from txndb.sql.catalog.descriptors import PUBLIC, AclItem, RoleDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.names import CatalogNames, quote_identifier
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 
-_TEXT, _ANY, _BOOL, _OID = 25, 2276, 16, 26
 _ASKED: Final = (
     ALL
     | {"any_column": ALL["column"], "tablespace": "C"}
     | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
 """The privileges that can be tested for each kind of object."""
-_NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
-_ITEM: Final = re.compile(rf"{_NAME}=((?:[{''.join(WORDS)}]\*?)*)/{_NAME}")
+NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
+_ITEM: Final = re.compile(rf"{NAME}=((?:[{''.join(WORDS)}]\*?)*)/{NAME}")
 
 
 def _role_id(context: CatalogContext, role: Any) -> int:
@@ -157,12 +158,10 @@ def _exploded(context: CatalogContext, items: list[Any]) -> list[tuple[int, int,
 def privilege_functions() -> Iterator[CatalogFunction]:
     """Yield each privilege inquiry function with and without a leading role argument."""
     for count in (1, 2):
-        yield CatalogFunction("pg_has_role", (*(_ANY,) * count, _TEXT), _BOOL, _has_role)
+        yield CatalogFunction("pg_has_role", (*(ANY,) * count, TEXT), BOOL, _has_role)
         for kind in _ASKED:
-            args = (*(_ANY,) * (count + (kind == "column")), _TEXT)
-            yield CatalogFunction(f"has_{kind}_privilege", args, _BOOL, partial(_has_privilege, kind))
-    yield CatalogFunction("row_security_active", (_ANY,), _BOOL, _row_security_active)
-    columns = {"grantor": _OID, "grantee": _OID, "privilege_type": _TEXT, "is_grantable": _BOOL}
-    yield CatalogFunction(
-        "aclexplode", (1034,), 2249, _exploded, columns=tuple(VirtualColumn(*one) for one in columns.items())
-    )
+            args = (*(ANY,) * (count + (kind == "column")), TEXT)
+            yield CatalogFunction(f"has_{kind}_privilege", args, BOOL, partial(_has_privilege, kind))
+    yield CatalogFunction("row_security_active", (ANY,), BOOL, _row_security_active)
+    columns = (OID, "grantor"), (OID, "grantee"), (TEXT, "privilege_type"), (BOOL, "is_grantable")
+    yield CatalogFunction("aclexplode", (array_of(ACLITEM),), RECORD, _exploded, columns=columns)

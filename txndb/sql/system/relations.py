@@ -77,6 +77,12 @@ def read_relations() -> tuple[Relation, ...]:
     return tuple(found)
 
 
+@lru_cache(maxsize=256)
+def catalog_oid(name: str) -> int:
+    """Return the oid of a relation of pg_catalog, or 0 if there is none."""
+    return next((one.oid for one in read_relations() if (one.schema, one.name) == ("pg_catalog", name)), 0)
+
+
 def _column(word: str, types: Mapping[str, int]) -> VirtualColumn:
     name, type_name = word.rstrip("!").split(":")
     return VirtualColumn(name, types[type_name], word.endswith("!"))

@@ -18,7 +18,6 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.system.relations import Maker, Row, View, handle
 
-PG_POLICY: Final = 3256
 _HIDDEN: Final = "********"
 _KINDS: Final = {"table": "r", "sequence": "S", "function": "f", "type": "T", "schema": "n"}
 

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
-
-from msgspec.structs import replace
 
 from txndb.sql.binder.printing import body_statements, definition_sql
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, ColumnDesc, FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, type_prefix
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.builtin import LANGUAGES, Builtins
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Row, View

@@ -11,12 +11,13 @@ from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import qualified
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.relations import Row, View
+from txndb.sql.types.core import OID, TEXT
 
-PG_STATISTIC_EXT: Final = 3381
 _LETTERS: Final = {"ndistinct": "d", "dependencies": "f", "mcv": "m"}
 
 
@@ -60,5 +61,5 @@ def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
 
 
 def statistics_functions() -> Iterator[CatalogFunction]:
-    yield CatalogFunction("pg_get_statisticsobjdef", (26,), 25, partial(_definition, True))
-    yield CatalogFunction("pg_get_statisticsobjdef_columns", (26,), 25, partial(_definition, False))
+    yield CatalogFunction("pg_get_statisticsobjdef", (OID,), TEXT, partial(_definition, True))
+    yield CatalogFunction("pg_get_statisticsobjdef_columns", (OID,), TEXT, partial(_definition, False))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, get_args
 
 from msgspec.structs import replace
 
@@ -20,18 +20,14 @@ from txndb.sql.catalog.descriptors import (
     Acl,
     AclItem,
     DatabaseDesc,
-    ExtensionDesc,
     FunctionDesc,
     SchemaDesc,
-    SequenceDesc,
+    SchemaObject,
     TableDesc,
-    TypeDesc,
     ViewDesc,
 )
 
-Owned = (
-    TableDesc | ViewDesc | SequenceDesc | FunctionDesc | TypeDesc | SchemaDesc | DatabaseDesc | ExtensionDesc
-)
+Owned = SchemaObject | SchemaDesc | DatabaseDesc
 
 INSERT, SELECT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER = tuple("arwdDxt")
 EXECUTE, USAGE, CREATE, TEMPORARY, CONNECT = tuple("XUCTc")
@@ -50,22 +46,13 @@ WORDS: Final = {
     CONNECT: "CONNECT",
 }
 LETTERS: Final = {word: letter for letter, word in WORDS.items()} | {"TEMP": TEMPORARY}
-ALL: Final = {
-    "table": "arwdDxt",
-    "column": "arwx",
-    "sequence": "rwU",
-    "function": "X",
-    "type": "U",
-    "schema": "UC",
-    "database": "CTc",
-    "extension": "",
-}
-_PUBLIC_DEFAULTS: Final = {"function": "X", "type": "U", "database": "Tc"}
+_KINDS: Final = {one.KIND.name: one.KIND for one in get_args(Owned)}
+ALL: Final[dict[str, str]] = {name: kind.privileges for name, kind in _KINDS.items()} | {"column": "arwx"}
 
 
 def kind_of(found: Owned) -> str:
     """Return the object's key in `ALL`."""
-    return "table" if isinstance(found, ViewDesc) else str(found.__struct_config__.tag)
+    return found.KIND.name
 
 
 def noun(found: Owned) -> str:
@@ -84,9 +71,8 @@ def ordered(letters: Iterable[str], without: str = "") -> str:
 
 def first_acl(kind: str, owner_id: int) -> Acl:
     """Return the built-in default ACL for a kind of object."""
-    return merged(
-        (AclItem(PUBLIC, owner_id, _PUBLIC_DEFAULTS.get(kind, "")), AclItem(owner_id, owner_id, ALL[kind]))
-    )
+    public = _KINDS[kind].public_privileges if kind in _KINDS else ""
+    return merged((AclItem(PUBLIC, owner_id, public), AclItem(owner_id, owner_id, ALL[kind])))
 
 
 def acl_of(found: Owned) -> Acl:

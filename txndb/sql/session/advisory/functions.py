@@ -7,24 +7,19 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from txndb.sql.bridge import wait
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.session.advisory.held import Act, LockRequest
+from txndb.sql.types.core import BOOL, FLOAT8, INT4, INT8, INTERVAL, VOID, SqlType
 from txndb.sql.types.datetime.calendar import SECOND_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
 
-_VOID: Final = 2278
-_BOOL: Final = 16
-_INT4: Final = 23
-_INT8: Final = 20
-_FLOAT8: Final = 701
-
-
-_FUNCTIONS: Final[tuple[tuple[str, Act, bool, int], ...]] = (
-    ("pg_advisory_lock", "take", False, _VOID),
-    ("pg_advisory_xact_lock", "take", True, _VOID),
-    ("pg_try_advisory_lock", "try", False, _BOOL),
-    ("pg_try_advisory_xact_lock", "try", True, _BOOL),
-    ("pg_advisory_unlock", "free", False, _BOOL),
+_FUNCTIONS: Final[tuple[tuple[str, Act, bool, SqlType], ...]] = (
+    ("pg_advisory_lock", "take", False, VOID),
+    ("pg_advisory_xact_lock", "take", True, VOID),
+    ("pg_try_advisory_lock", "try", False, BOOL),
+    ("pg_try_advisory_xact_lock", "try", True, BOOL),
+    ("pg_advisory_unlock", "free", False, BOOL),
 )
 
 
@@ -62,18 +57,18 @@ def _sleep_for(context: CatalogContext, span: Interval) -> Any:
 def sleep_functions() -> list[CatalogFunction]:
     """Return pg_sleep and pg_sleep_for."""
     return [
-        CatalogFunction("pg_sleep", (_FLOAT8,), _VOID, _sleep, volatile=True),
-        CatalogFunction("pg_sleep_for", (1186,), _VOID, _sleep_for, volatile=True),
+        CatalogFunction("pg_sleep", (FLOAT8,), VOID, _sleep, volatility="v"),
+        CatalogFunction("pg_sleep_for", (INTERVAL,), VOID, _sleep_for, volatility="v"),
     ]
 
 
 def advisory_functions() -> list[CatalogFunction]:
     """Return the advisory lock functions, each for one bigint key and for two integer keys."""
-    made = [CatalogFunction("pg_advisory_unlock_all", (), _VOID, _free_all, volatile=True)]
-    for args in ((_INT8,), (_INT4, _INT4)):
+    made = [CatalogFunction("pg_advisory_unlock_all", (), VOID, _free_all, volatility="v")]
+    for args in ((INT8,), (INT4, INT4)):
         for shared in (False, True):
             suffix = "_shared" if shared else ""
             for name, act, of_transaction, result in _FUNCTIONS:
                 function = _lock_function(act, shared=shared, of_transaction=of_transaction)
-                made.append(CatalogFunction(name + suffix, args, result, function, volatile=True))
+                made.append(CatalogFunction(name + suffix, args, result, function, volatility="v"))
     return made

@@ -12,7 +12,7 @@ from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.catalog.store import SYSTEM
-from txndb.sql.catalog.virtual import CatalogFunction
+from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
@@ -79,7 +79,7 @@ def follower_function(services: SqlServices) -> CatalogFunction:
     def at(_context: object) -> int:
         return physical_us(services.admin.control.follower_timestamp()) - EPOCH_2000_US
 
-    return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ.oid, at)
+    return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ, at, reads_catalog=False)
 
 
 def _not_below(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
