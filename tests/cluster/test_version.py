@@ -7,9 +7,12 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.identity import IDENTITY_KEY
-from txndb.errors import StoreError
+from txndb.errors import SqlError, StoreError
 from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
+from txndb.sql import startup
+from txndb.sql.ddl.legacy import needs_migration
+from txndb.versions import BINARY_VERSION
 
 
 def releases(*versions: int, joined: int = 3) -> LeaseWorld:
@@ -112,3 +115,34 @@ def test_a_raise_that_passed_by_a_new_member_is_repeated(monkeypatch: pytest.Mon
     monkeypatch.setattr(first, "all_members", lambda: [m for m in members if m.node != NodeId(3)])
     with pytest.raises(Exception, match="node 3 joined meanwhile"):
         world.run(first.version._raise(1))
+
+
+@pytest.mark.parametrize("delay_us", [0, 2_000, 4_000, 7_000, 12_000])
+def test_a_power_failure_during_the_migration_of_definitions_loses_nothing(monkeypatch, delay_us):
+    world, begun, migrate = releases(4, 4, 4), [], startup.migrate
+    monkeypatch.setattr(startup, "migrate", lambda c: (begun.append(world.loop.now_us), migrate(c)))
+    world.at(
+        1,
+        "CREATE EXTENSION citext",
+        "CREATE TABLE t (k serial PRIMARY KEY, v citext CHECK (v <> ''))",
+        "CREATE UNIQUE INDEX ON t (length(v)) WHERE k > 0",
+        "CREATE VIEW v AS SELECT k FROM t WHERE v = 'ONE'",
+        "INSERT INTO t (v) VALUES ('one')",
+    )
+    for number in (1, 2, 3):
+        world.hosts[number - 1].binary_version = BINARY_VERSION
+        world.restart(number)
+    deadline_us = world.loop.now_us + 120_000_000
+    while not begun and world.loop.now_us < deadline_us:
+        world.loop.run_until_us(world.loop.now_us + 1000)
+    world.loop.run_until_us(begun[0] + delay_us)
+    for host in world.hosts:
+        host.power_off()
+    for host in world.hosts:
+        host.start()
+    world.wait(60)
+    for number in (1, 2, 3):
+        assert world.at(number, "TABLE v") == [(1,)]
+        assert not needs_migration(world.node(number).sql.leases.cached(None).catalog)
+    with pytest.raises(SqlError, match="duplicate key"):
+        world.at(2, "INSERT INTO t (v) VALUES ('two')")

@@ -14,8 +14,23 @@ from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 from txndb.versions import BINARY_VERSION
 
-RELEASES = {1: "10eb2f9", 3: "981752a"}
+RELEASES = {1: "10eb2f9", 3: "981752a", 4: "23efe29"}
 """The commit of each released cluster version."""
+
+DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));
+    CREATE TABLE child (k int REFERENCES parent ON DELETE CASCADE); CREATE UNIQUE INDEX ON child ((k + 1)) WHERE k > 0;
+    CREATE VIEW named AS SELECT k FROM parent JOIN child USING (k) WHERE name = 'ANN'"""
+
+
+def use_definitions(nodes):
+    for node in nodes:
+        with txndb.connect(node.url, autocommit=True) as conn:
+            conn.execute("INSERT INTO parent VALUES (1, 'Ann'); INSERT INTO child VALUES (1)")
+            assert conn.execute("TABLE named").fetchall() == [(1,)]
+            with pytest.raises(txndb.IntegrityError):
+                conn.execute("INSERT INTO child VALUES (1)")
+            conn.execute("DELETE FROM parent")
+            assert conn.execute("TABLE child").fetchall() == []
 
 
 @pytest.fixture
@@ -86,10 +101,14 @@ def test_up_and_back(old, version, tmp_path):
         roll((1,), None, "--hold-version", str(version))
         with txndb.connect(nodes[1].url) as conn:  # its leaseholders do not know the type
             assert conn.execute("SELECT v FROM t WHERE v::citext = 'A' LIMIT 1").fetchall() == [("a",)]
+            if version >= 3:
+                conn.execute(DEFINITIONS)
+        use_definitions(nodes.values() if version >= 3 else ())
         roll((2, 3), None)
         roll((3, 2, 1), old)
         roll((1, 2, 3), None)
         until(lambda: all(node.status()["cluster_version"] == BINARY_VERSION for node in nodes.values()))
+        use_definitions(nodes.values() if version >= 3 else ())
         over.set()
         load.result()
         with pytest.raises(
