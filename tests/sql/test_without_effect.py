@@ -19,8 +19,8 @@ from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.querytree import Node
 from txndb.sql.session.settings import AUTHORIZATION, ROLE
-from txndb.sql.system import system_schemas
-from txndb.sql.system.functions import catalog_functions
+from txndb.sql.system import catalog_functions, system_schemas
+from txndb.sql.system.relations import no_rows
 
 ROOT = Path(__file__).parents[2]
 SQL = ROOT / "txndb/sql"
@@ -72,6 +72,11 @@ NOISE = {
     "none._ignored",
 }
 """The arguments of parser actions that have no meaning of their own, by name or as action.name."""
+UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *publication* *subscription* *replication*
+    *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
+    pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_database_conflicts pg_stat_gssapi
+    pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905
+"""The system relations that are rightly empty, because txndb does not have their subject."""
 INFORMATIVE = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}
 """The settings that cannot be changed."""
 
@@ -172,6 +177,16 @@ def test_the_declared_names_exist() -> None:
     assert [
         one for kind, names in known.items() for one in declared(kind) if not fnmatch.filter(names, one)
     ] == []
+
+
+def test_every_empty_system_relation_is_declared_or_about_something_unsupported() -> None:
+    empty = {table.name for table in system_schemas().tables() if table.rows is no_rows}
+    known = [*declared("relations"), *UNSUPPORTED]
+    assert empty - {name for pattern in known for name in fnmatch.filter(empty, pattern)} == set()
+    for one in declarations()["catalog"].values():
+        if "empty" in one["instead"]:
+            names = [table.name for table in system_schemas().tables()]
+            assert {name for pattern in one["relations"] for name in fnmatch.filter(names, pattern)} <= empty
 
 
 def test_the_page_is_current() -> None:

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from txndb.errors import sql_error
+from txndb.sql.catalog.parameters import boolean
 from txndb.sql.parse import ast
+
+_VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit")
 
 
 def check_options(what: str, options: Sequence[ast.UtilityOption], known: frozenset[str]) -> None:
-    """Raise 42601 for an option that the statement does not have."""
+    """Raise 42601 for an option that the statement does not have, or for a switch with another value."""
     for option in options:
         if option.name not in known:
             raise sql_error("42601", f'unrecognized {what} option "{option.name}"', position=option.pos)
+        if option.name not in _VALUED and boolean(option.value or "on") is None:
+            raise sql_error("42601", f"{option.name} requires a Boolean value")

@@ -111,7 +111,7 @@ def packer(relation: Relation) -> Callable[[Row], tuple[Any, ...]]:
     return pack
 
 
-def _no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
+def no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
     return ()
 
 
@@ -127,7 +127,7 @@ def virtual_table(
     `built_in` rows come first; they are the same in every version of the catalog, and are made once."""
     columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
     if maker is None:
-        return VirtualTable(relation.name, relation.schema, columns, _no_rows, relation.oid)
+        return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid)
     pack = packer(relation)
     make = maker
     constant = cache(lambda: [pack(row) for row in built_in()])

@@ -169,6 +169,8 @@ def create_materialized(
 def create_domain(
     ctx: ParseContext, pos: int, name: ast.Name, type_: ast.TypeName, items: list[Any] | None
 ) -> ast.CreateDomain:
+    if any(isinstance(one, Attribute) for one in items or ()):
+        raise sql_error("0A000", "specifying constraint deferrability not supported for domains")
     constraints = tuple(one for one in items or () if isinstance(one, ast.Constraint))
     return ast.CreateDomain(name, type_, constraints, _collation(items or []), pos=pos)
 
