@@ -23,7 +23,7 @@ SMALL: Final = (
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
     Variant(concurrent_index, "STEP_ROWS", 2),
-    Variant(advisory, "TENURE_US", advisory.LEASE_US // 3),
+    Variant(advisory, "LEASE_US", advisory.LEASE_US // 3),
     Variant(advisory, "JOINING_LEFT_US", advisory.JOINING_LEFT_US // 3),
     Variant(advisory, "RENEW_S", advisory.RENEW_S / 3),
 )
