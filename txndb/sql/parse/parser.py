@@ -225,6 +225,7 @@ def _reject_unsupported_clause(tokens: list[Token], error: SqlError) -> None:
         what = f"ALTER TABLE … {at.value.upper()}"
     elif (
         (first in _DDL_VERBS and second in ("aggregate", "statistics"))
+        or (first == "alter" and second == "extension" and at.kind in ("ADD", "DROP"))
         or first == "reindex"
         or (first == "alter" and (second == "database" or (second in ("role", "user") and at.kind == "ALL")))
     ):
