@@ -627,7 +627,7 @@ class ExprBinder:
 
     def _collate(self, node: ast.Collate) -> Expr:
         name = node.collation.name
-        if name not in COLLATIONS:
+        if name not in COLLATIONS or node.collation.schema not in (None, "pg_catalog"):
             raise sql_error(
                 "42704", f'collation "{name}" for encoding "UTF8" does not exist', position=node.pos
             )

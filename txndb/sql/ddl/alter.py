@@ -108,6 +108,8 @@ def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     found = c.catalog.index(here, name.name, schema_id)
     if found is None:
         if node.kind == "TABLE" or c.catalog.table(here, name.name, schema_id) is not None:
+            if node.kind == "INDEX" and not isinstance(node.actions[0], ast.RenameTable):
+                raise sql_error("42809", f'"{name.name}" is not an index')
             return False
         if not node.if_exists:
             raise sql_error("42P01", f'relation "{name}" does not exist')

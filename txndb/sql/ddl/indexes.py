@@ -26,7 +26,7 @@ from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.types import gin_keys
-from txndb.sql.types.core import UNKNOWN, type_by_oid
+from txndb.sql.types.core import UNKNOWN, SqlType, type_by_oid
 from txndb.sql.types.ordering import compares
 from txndb.versions import Since
 
@@ -34,6 +34,7 @@ _ORDERED = re.compile(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
     r"|inet|cidr|(var)?bit|jsonb|array|enum|range|record)(_pattern|_minmax)?_ops"
 )
+_ALIKE = ({"text", "varchar", "bpchar", "citext"}, {"inet", "cidr"}, {"bit", "varbit"}, {"oid", "int4"})
 
 
 async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
@@ -112,9 +113,17 @@ def _class_of(name: str, column: ColumnDesc, method: str) -> str:
         )
     if name and not (name in gin_keys.OPERATORS if method == "gin" else _ORDERED.fullmatch(name)):
         raise sql_error("42704", f'operator class "{name}" does not exist for access method "{method}"')
-    if name and method == "gin" and name not in fitting:
+    if name and not (name in fitting if method == "gin" else _accepts(name.partition("_")[0], type_)):
         raise sql_error("42804", f'operator class "{name}" does not accept data type {type_}')
     return name or fitting[0]
+
+
+def _accepts(input_type: str, type_: SqlType) -> bool:
+    """Whether an ordered operator class for `input_type` accepts a type, because no conversion is needed."""
+    category = {"array": "A", "enum": "E", "range": "R", "record": "C"}.get(input_type)
+    return type_.category == category or any(
+        {input_type, type_.name} <= alike for alike in ({input_type}, *_ALIKE)
+    )
 
 
 def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[TableDesc, IndexDesc]:

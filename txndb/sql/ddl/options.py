@@ -91,7 +91,7 @@ def collation_oid(collation: ast.Name | None, type_oid: int, *, located: bool = 
     if collation is None:
         return None
     type_, position = type_by_oid(type_oid), collation.pos * located
-    if collation.name not in COLLATIONS:
+    if collation.name not in COLLATIONS or collation.schema not in (None, "pg_catalog"):
         message = f'collation "{collation}" for encoding "UTF8" does not exist'
         raise sql_error("42704", message, position=position)
     if (element_of(type_) or type_).category != "S":
