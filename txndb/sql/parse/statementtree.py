@@ -1,0 +1,568 @@
+"""The syntax of tables, indexes and utility statements. See `ast`."""
+
+from __future__ import annotations
+
+from typing import Literal as Lit
+
+from txndb.sql.parse.objecttree import SequenceOptions, Storage
+from txndb.sql.parse.partitiontree import ForValues, PartitionBy
+from txndb.sql.parse.querytree import (
+    Delete,
+    Expr,
+    IndexElement,
+    Insert,
+    Name,
+    Node,
+    Query,
+    Statement,
+    TypeName,
+    Update,
+)
+
+Deferral = Lit["", "IMMEDIATE", "DEFERRED"]
+"""A constraint's initial check time, which SET CONSTRAINTS can change, or "" if the constraint is not deferrable."""
+
+
+class Constraint(Node, frozen=True, eq=False):
+    """The base class of constraints. If `name` is None, a name is generated."""
+
+    name: str | None
+
+
+class NotNull(Constraint, frozen=True, eq=False):
+    """NOT NULL, or with `negated` the NULL clause, which is allowed and has no effect."""
+
+    negated: bool = False
+
+
+class DefaultValue(Constraint, frozen=True, eq=False):
+    expr: Expr
+
+
+class PrimaryKey(Constraint, frozen=True, eq=False):
+    """PRIMARY KEY. `columns` is empty in a column constraint. `using_index` is the name in ADD … USING INDEX."""
+
+    columns: tuple[str, ...] = ()
+    using_index: str | None = None
+    deferral: Deferral = ""
+    storage: Storage = Storage()
+
+
+class Unique(Constraint, frozen=True, eq=False):
+    columns: tuple[str, ...] = ()
+    nulls_distinct: bool = True
+    using_index: str | None = None
+    deferral: Deferral = ""
+    storage: Storage = Storage()
+
+
+class Exclude(Constraint, frozen=True, eq=False):
+    """EXCLUDE. The table name in `index` is empty."""
+
+    index: CreateIndex
+    operators: tuple[str, ...]
+    deferral: Deferral = ""
+
+
+class Check(Constraint, frozen=True, eq=False):
+    expr: Expr
+    valid: bool = True
+    no_inherit: bool = False
+
+
+class ForeignKey(Constraint, frozen=True, eq=False):
+    """REFERENCES. `columns` is empty in a column constraint. `delete_columns` is the column list of ON DELETE SET NULL
+    or SET DEFAULT, and is empty for all columns."""
+
+    columns: tuple[str, ...]
+    table: Name
+    referenced: tuple[str, ...] = ()
+    on_delete: str | None = None
+    on_update: str | None = None
+    match: str = "SIMPLE"
+    delete_columns: tuple[str, ...] = ()
+    deferral: Deferral = ""
+    valid: bool = True
+
+
+class Generated(Constraint, frozen=True, eq=False):
+    """GENERATED ALWAYS|BY DEFAULT AS IDENTITY (`expr` None) or ALWAYS AS (expr) STORED."""
+
+    always: bool
+    expr: Expr | None = None
+    options: SequenceOptions | None = None
+
+
+class ColumnDef(Node, frozen=True, eq=False):
+    name: str
+    type: TypeName
+    constraints: tuple[Constraint, ...] = ()
+    collation: Name | None = None
+
+
+class StorageParameter(Node, frozen=True, eq=False):
+    name: str
+    value: str | None
+
+
+class LikeTable(Node, frozen=True, eq=False):
+    """A LIKE clause of CREATE TABLE. `including` is the net result of its INCLUDING and EXCLUDING options."""
+
+    table: Name
+    including: frozenset[str]
+    place: int = 0
+    """The number of column definitions before this clause."""
+
+
+class CreateTable(Statement, frozen=True, eq=False):
+    """CREATE TABLE with a column list or as a partition. CREATE TABLE … AS is `CreateTableAs`."""
+
+    name: Name
+    columns: tuple[ColumnDef, ...]
+    constraints: tuple[Constraint, ...] = ()
+    if_not_exists: bool = False
+    persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
+    storage: Storage = Storage()
+    likes: tuple[LikeTable, ...] = ()
+    on_commit: Lit["", "DROP", "DELETE ROWS", "PRESERVE ROWS"] = ""
+    parents: tuple[Name, ...] = ()
+    partition_by: PartitionBy | None = None
+    bound: ForValues | None = None
+
+
+class CreateIndex(Statement, frozen=True, eq=False):
+    table: Name
+    elements: tuple[IndexElement, ...]
+    name: str | None = None
+    unique: bool = False
+    concurrently: bool = False
+    if_not_exists: bool = False
+    method: str = "btree"
+    include: tuple[str, ...] = ()
+    where: Expr | None = None
+    nulls_distinct: bool = True
+    storage: Storage = Storage()
+
+
+class Reindex(Statement, frozen=True, eq=False):
+    """REINDEX. `kind` is "INDEX" or "TABLE"."""
+
+    kind: str
+    name: Name
+    concurrently: bool = False
+
+
+class AlterSettings(Statement, frozen=True, eq=False):
+    """ALTER DATABASE or ALTER ROLE … SET or RESET. A `role` of "" means the current user."""
+
+    database: str | None
+    role: str | None
+    change: SetParameter | ResetParameter
+
+
+class Drop(Statement, frozen=True, eq=False):
+    kind: Lit[
+        "TABLE",
+        "INDEX",
+        "DATABASE",
+        "SEQUENCE",
+        "SCHEMA",
+        "VIEW",
+        "MATERIALIZED VIEW",
+        "TYPE",
+        "DOMAIN",
+        "EXTENSION",
+    ]
+    names: tuple[Name, ...]
+    if_exists: bool = False
+    cascade: bool = False
+    concurrently: bool = False
+
+
+class CreateDomain(Statement, frozen=True, eq=False):
+    name: Name
+    type: TypeName
+    constraints: tuple[Constraint, ...] = ()
+    collation: Name | None = None
+
+
+class CreateDatabase(Statement, frozen=True, eq=False):
+    name: str
+    options: tuple[StorageParameter, ...] = ()
+    if_not_exists: bool = False
+
+
+class AlterDatabase(Statement, frozen=True, eq=False):
+    name: str
+    options: tuple[StorageParameter, ...]
+
+
+class Truncate(Statement, frozen=True, eq=False):
+    tables: tuple[Name, ...]
+    restart_identity: bool = False
+    cascade: bool = False
+
+
+class AlterAction(Node, frozen=True, eq=False):
+    """One action of ALTER TABLE."""
+
+
+class AddColumn(AlterAction, frozen=True, eq=False):
+    column: ColumnDef
+    if_not_exists: bool = False
+
+
+class DropColumn(AlterAction, frozen=True, eq=False):
+    name: str
+    if_exists: bool = False
+    cascade: bool = False
+
+
+class AddConstraint(AlterAction, frozen=True, eq=False):
+    constraint: Constraint
+
+
+class DropConstraint(AlterAction, frozen=True, eq=False):
+    name: str
+    if_exists: bool = False
+    cascade: bool = False
+
+
+class SetDefault(AlterAction, frozen=True, eq=False):
+    """SET DEFAULT, or DROP DEFAULT if `expr` is None."""
+
+    column: str
+    expr: Expr | None
+
+
+class SetNotNull(AlterAction, frozen=True, eq=False):
+    """SET NOT NULL, or DROP NOT NULL if `not_null` is false."""
+
+    column: str
+    not_null: bool
+
+
+class SetType(AlterAction, frozen=True, eq=False):
+    column: str
+    type: TypeName
+    using: Expr | None = None
+    collation: Name | None = None
+
+
+class SetIdentity(AlterAction, frozen=True, eq=False):
+    """A change of a column's identity. `identity` is "a" (ALWAYS), "d" (BY DEFAULT), "" (DROP IDENTITY) or None
+    (unchanged). With `add`, the column must not be an identity column yet."""
+
+    column: str
+    identity: str | None
+    add: bool = False
+    if_exists: bool = False
+    options: SequenceOptions | None = None
+
+
+class DropExpression(AlterAction, frozen=True, eq=False):
+    """A generated column becomes an ordinary one."""
+
+    column: str
+    if_exists: bool = False
+
+
+class SetOptions(AlterAction, frozen=True, eq=False):
+    """SET (…) or RESET (…) of a relation, or of one of its columns."""
+
+    column: str | None
+    options: tuple[tuple[str, str], ...]
+    reset: bool = False
+
+
+class SetColumnProperty(AlterAction, frozen=True, eq=False):
+    """SET STATISTICS, SET STORAGE or SET COMPRESSION."""
+
+    column: str
+    name: str
+    value: str | int
+
+
+class SetPersistence(AlterAction, frozen=True, eq=False):
+    persistence: str
+
+
+class ClusterOn(AlterAction, frozen=True, eq=False):
+    """CLUSTER ON, or SET WITHOUT CLUSTER if `index` is None."""
+
+    index: str | None
+
+
+class ReplicaIdentity(AlterAction, frozen=True, eq=False):
+    kind: str
+    index: str | None
+
+
+class AlterConstraint(AlterAction, frozen=True, eq=False):
+    name: str
+    deferral: Deferral
+
+
+class ValidateConstraint(AlterAction, frozen=True, eq=False):
+    name: str
+
+
+class RenameColumn(AlterAction, frozen=True, eq=False):
+    old: str
+    new: str
+
+
+class RenameConstraint(AlterAction, frozen=True, eq=False):
+    old: str
+    new: str
+
+
+class RenameTable(AlterAction, frozen=True, eq=False):
+    new: str
+
+
+class Attach(AlterAction, frozen=True, eq=False):
+    """ATTACH PARTITION. `bound` is None when an index is attached."""
+
+    name: Name
+    bound: ForValues | None
+
+
+class Detach(AlterAction, frozen=True, eq=False):
+    name: Name
+
+
+class Inherit(AlterAction, frozen=True, eq=False):
+    """INHERIT, or NO INHERIT if `on` is false."""
+
+    parent: Name
+    on: bool
+
+
+class SplitAt(AlterAction, frozen=True, eq=False):
+    """SPLIT AT VALUES (…), …. Each row is a prefix of the columns of the primary key or index."""
+
+    rows: tuple[tuple[Expr, ...], ...]
+    undo: bool = False
+    """True for UNSPLIT. Without rows, it applies to all range boundaries."""
+
+
+class AlterTable(Statement, frozen=True, eq=False):
+    """ALTER TABLE, or ALTER INDEX if `kind` is INDEX, which allows only a few of the actions."""
+
+    table: Name
+    actions: tuple[AlterAction, ...]
+    if_exists: bool = False
+    kind: Lit["TABLE", "INDEX"] = "TABLE"
+
+
+# --- transactions ----------------------------------------------------------------------------------------------
+
+
+class TransactionModes(Node, frozen=True, eq=False):
+    """Transaction modes; None means not given. `isolation` is spelled as SHOW prints it, such as "read committed"."""
+
+    isolation: str | None = None
+    read_only: bool | None = None
+    deferrable: bool | None = None
+    as_of: Expr | None = None
+
+
+class Begin(Statement, frozen=True, eq=False):
+    """BEGIN, or with `start` START TRANSACTION, whose command tag differs."""
+
+    modes: TransactionModes
+    start: bool = False
+
+
+class Commit(Statement, frozen=True, eq=False):
+    chain: bool = False
+
+
+class Rollback(Statement, frozen=True, eq=False):
+    chain: bool = False
+
+
+class Savepoint(Statement, frozen=True, eq=False):
+    name: str
+
+
+class Release(Statement, frozen=True, eq=False):
+    name: str
+
+
+class RollbackTo(Statement, frozen=True, eq=False):
+    name: str
+
+
+class SetTransaction(Statement, frozen=True, eq=False):
+    """SET TRANSACTION, or with `session` SET SESSION CHARACTERISTICS AS TRANSACTION."""
+
+    modes: TransactionModes
+    session: bool = False
+
+
+# --- session and utility ---------------------------------------------------------------------------------------
+
+
+class SetParameter(Statement, frozen=True, eq=False):
+    """SET x = …: `values` are texts as PostgreSQL keeps them (numbers as written, on/true as written); () means
+    DEFAULT. SET TIME ZONE is name "timezone" (LOCAL is ()), SET NAMES is "client_encoding", SET SCHEMA "search_path".
+    The name is in lower case; with several values (search_path) each is one identifier or string."""
+
+    name: str
+    values: tuple[str, ...]
+    local: bool = False
+
+
+class ResetParameter(Statement, frozen=True, eq=False):
+    """RESET, or RESET ALL if `name` is None."""
+
+    name: str | None
+
+
+class ShowParameter(Statement, frozen=True, eq=False):
+    """SHOW. `name` is in lower case, and is "all" for SHOW ALL; SHOW TIME ZONE is "timezone", SHOW TRANSACTION
+    ISOLATION LEVEL is "transaction_isolation"."""
+
+    name: str
+
+
+class ShowRanges(Statement, frozen=True, eq=False):
+    """SHOW RANGES FROM TABLE t (or INDEX i)."""
+
+    name: Name
+    kind: Lit["TABLE", "INDEX"] = "TABLE"
+    details: bool = False
+
+
+class ShowObjects(Statement, frozen=True, eq=False):
+    """SHOW TABLES, SHOW DATABASES, SHOW COLUMNS FROM t, SHOW INDEXES FROM t."""
+
+    kind: Lit["TABLES", "DATABASES", "COLUMNS", "INDEXES", "SCHEMAS"]
+    table: Name | None = None
+
+
+class UtilityOption(Node, frozen=True, eq=False):
+    """An option such as `ANALYZE` or `FORMAT json`. The name is in lower case, and the value is None if absent."""
+
+    name: str
+    value: str | None = None
+
+
+class Explain(Statement, frozen=True, eq=False):
+    statement: Statement
+    analyze: bool = False
+    options: tuple[UtilityOption, ...] = ()
+
+
+class VacuumTarget(Node, frozen=True, eq=False):
+    table: Name
+    columns: tuple[str, ...] = ()
+
+
+class Vacuum(Statement, frozen=True, eq=False):
+    targets: tuple[VacuumTarget, ...] = ()
+    options: tuple[UtilityOption, ...] = ()
+
+
+class Analyze(Statement, frozen=True, eq=False):
+    targets: tuple[VacuumTarget, ...] = ()
+    options: tuple[UtilityOption, ...] = ()
+
+
+class CopyOptions(Node, frozen=True, eq=False):
+    """The options of COPY. None means the format's default. A `force_quote` of ("*",) means all columns."""
+
+    format: Lit["text", "csv", "binary"] = "text"
+    delimiter: str | None = None
+    null: str | None = None
+    header: bool | Lit["match"] = False
+    quote: str | None = None
+    escape: str | None = None
+    encoding: str | None = None
+    encoding_pos: int = 0
+    freeze: bool = False
+    force_quote: tuple[str, ...] = ()
+    force_not_null: tuple[str, ...] = ()
+    force_null: tuple[str, ...] = ()
+
+
+class Copy(Statement, frozen=True, eq=False):
+    """COPY with the client; the parser rejects a server file or PROGRAM. Exactly one of `table` and `query` is set."""
+
+    direction: Lit["FROM", "TO"]
+    table: Name | None
+    columns: tuple[str, ...]
+    query: Query | Insert | Update | Delete | None
+    options: CopyOptions
+    where: Expr | None = None
+
+
+class Prepare(Statement, frozen=True, eq=False):
+    name: str
+    types: tuple[TypeName, ...]
+    statement: Statement
+
+
+class Execute(Statement, frozen=True, eq=False):
+    name: str
+    args: tuple[Expr, ...] = ()
+
+
+class Deallocate(Statement, frozen=True, eq=False):
+    """DEALLOCATE, or DEALLOCATE ALL if `name` is None."""
+
+    name: str | None
+
+
+class Discard(Statement, frozen=True, eq=False):
+    target: Lit["ALL", "PLANS", "SEQUENCES", "TEMP"]
+
+
+class Listen(Statement, frozen=True, eq=False):
+    """LISTEN, or UNLISTEN if `on` is false. An empty `channel` means all channels."""
+
+    channel: str
+    on: bool = True
+
+
+class Notify(Statement, frozen=True, eq=False):
+    channel: str
+    payload: str = ""
+
+
+class SetConstraints(Statement, frozen=True, eq=False):
+    """SET CONSTRAINTS. An empty `names` means ALL."""
+
+    names: tuple[Name, ...]
+    deferred: bool
+
+
+class DeclareCursor(Statement, frozen=True, eq=False):
+    name: str
+    query: Query
+    binary: bool = False
+    scroll: bool | None = None
+    hold: bool = False
+
+
+class FetchCursor(Statement, frozen=True, eq=False):
+    """FETCH or MOVE. `direction` is the key word, such as NEXT or ABSOLUTE. A `count` of None means ALL."""
+
+    name: str
+    direction: str = "FORWARD"
+    count: int | None = 1
+    move: bool = False
+
+
+class LockTables(Statement, frozen=True, eq=False):
+    names: tuple[Name, ...]
+    mode: str
+    nowait: bool = False
+
+
+class CloseCursor(Statement, frozen=True, eq=False):
+    """CLOSE, or CLOSE ALL if `name` is None."""
+
+    name: str | None
