@@ -64,7 +64,7 @@ class Dml(Queries):
 
     def _insert_select(self, table: Table) -> Statement:
         source, scope = self.subquery(self.select([column.family for column in table.writable], depth=2))
-        order = ", ".join(f"{column}::text || ''" for column in scope.columns)
+        order = ", ".join(f"{column}::text || '', concat({column})" for column in scope.columns)
         rows = sql(f"SELECT * FROM (SELECT * FROM {{}} ORDER BY {order} LIMIT 4) s", source)
         return Statement(self._insert(table, rows, clause(" ON CONFLICT DO NOTHING")), lazy=True)
 

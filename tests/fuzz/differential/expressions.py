@@ -174,7 +174,9 @@ class Expressions:
         column = self.pick(inner.of(family))
         if FAMILIES[family].min_max and self.chance(0.6):
             return canonical(family, sql(f"(SELECT {self.pick(('min', 'max'))}({column}) {{}})", rest))
-        return Node(family, f"(SELECT {column} {{}} ORDER BY {column}::text || '' LIMIT 1)", (rest,))
+        return Node(
+            family, f"(SELECT {column} {{}} ORDER BY {column}::text || '', concat({column}) LIMIT 1)", (rest,)
+        )
 
     # --- conditions
 

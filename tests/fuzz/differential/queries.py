@@ -166,7 +166,7 @@ class Queries(Expressions):
         if not keys:
             return self.select()
         key, value = self.pick(keys), self.pick(scope.columns)
-        order = f"{key}{self.pick(DIRECTIONS)}, {value}::text || ''"
+        order = f"{key}{self.pick(DIRECTIONS)}, {value}::text || '', concat({value})"
         text = f"SELECT DISTINCT ON ({key}) {{}} FROM {table}{{}} ORDER BY {order}"
         return _query(text, [canonical(key.kind, key), value], self.where(scope))
 
@@ -218,7 +218,9 @@ class Queries(Expressions):
             call = self.pick(
                 calls[:2] if FAMILIES[family].element else calls
             )  # array_agg fails for some arrays
-            return Node("text", f"({call} {order}, {column}::text || ''){{}})::text", (only,))
+            return Node(
+                "text", f"({call} {order}, {column}::text || '', concat({column})){{}})::text", (only,)
+            )
         if self.chance(0.2):
             return Node("int", f"count(*){{}}{over}", (only,))
         result, text, wanted = self.pick([a for a in AGGREGATES if not (over and "DISTINCT" in a[1])])
@@ -292,7 +294,7 @@ class Queries(Expressions):
         (table, scope), (other, inner) = self.table(), self.table()
         column = self.pick(inner.columns)
         join, on = self.pick((("CROSS JOIN", ""), ("LEFT JOIN", " ON true")))
-        rows = f"SELECT {column} AS x FROM {other} WHERE {{}} ORDER BY {column}::text || '' LIMIT {{}}"
+        rows = f"SELECT {column} AS x FROM {other} WHERE {{}} ORDER BY {column}::text || '', concat({column}) LIMIT {{}}"
         columns = [self.pick(scope.columns), Node(column.kind, "l.x")]
         text = f"SELECT {{}} FROM {table} {join} LATERAL ({rows}) l{on}"
         return _query(text, columns, self.on(scope, inner), self._count())

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.dml import assign, bind_default, column_type, no_rows
 from txndb.sql.binder.domains import base_type, bind_check
@@ -37,12 +37,13 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.routine_bodies import bind_when, plan_sql_body
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.plan.expr import Call, Col, Const, Expr, IsDistinct, Untyped, walk
+from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, walk
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import type_by_oid
 
@@ -116,7 +117,18 @@ def define_query(st: BindContext, query: ast.Query) -> Definition:
 
 
 def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition:
-    return define(st, _without_parameters(st, expr), lambda e: bind_default(st, column, e))
+    def bind(syntax: ast.Expr) -> None:
+        value = bind_default(st, column, syntax)
+        if isinstance(value, CheckElements) and isinstance(
+            syntax, ast.Literal
+        ):  # reading an array checks its elements
+            try:
+                row_tuple(Codegen({}, 0), (value,))((), (), st.context)
+            except SqlError as error:
+                error.position = syntax.pos
+                raise
+
+    return define(st, _without_parameters(st, expr), bind)
 
 
 def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.Expr) -> Definition:

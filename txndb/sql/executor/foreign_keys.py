@@ -277,9 +277,8 @@ class Reference:
                 yield await self._locked(found, x, lock)
             return
         encode, columns = index.encoder(self._depth), index.columns[: self._depth]
-        prefixes = [
-            encode(index.normalize([row[self._partner[p]] for p in columns])) for row in gone.values()
-        ]
+        values_of = ([row[self._partner[p]] for p in columns] for row in gone.values())
+        prefixes = list(dict.fromkeys(encode(index.normalize(one)) for one in values_of))
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
                 values = await txn.get(prefixes[first : first + KEYS_AT_ONCE], lock)
@@ -288,7 +287,7 @@ class Reference:
                     yield rows
             return
         limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
-        for prefix in dict.fromkeys(prefixes):
+        for prefix in prefixes:
             found = []
             async for batch in txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit):
                 rows = await self._rows(index, [value for _, value in batch], x, lock)

@@ -164,10 +164,9 @@ def resolve_aggregate(name: str, arg_types: Sequence[SqlType]) -> Aggregate:
 @lru_cache(maxsize=1024)
 def _resolve_aggregate(name: str, actual: Types) -> Aggregate:
     found = _choose(name, actual, AGGREGATES.get(name, ()))
-    step, combine = found.step, found.combine
-    if isinstance(step, Generic) and isinstance(combine, Generic):
-        return replace(found, step=step(found.arg_types), combine=combine(found.arg_types))
-    return found
+    parts: Any = {name: getattr(found, name) for name in ("step", "combine", "final")}
+    parts = {name: one(found.arg_types) for name, one in parts.items() if isinstance(one, Generic)}
+    return replace(found, **parts)
 
 
 @lru_cache(maxsize=4096)

@@ -5,15 +5,16 @@ The values arrive in order. The direct argument, a fraction, is passed with each
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
 from txndb.errors import sql_error
-from txndb.sql.functions.definition import Aggregate, Builtin
-from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, array_of
+from txndb.sql.functions.definition import Aggregate, Builtin, Generic
+from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, SqlType, array_of
 from txndb.sql.types.datetime import interval
+from txndb.sql.types.ordering import group_key
 
 
 def _gather(state: list[Any] | None, value: Any, fraction: Any = None) -> list[Any]:
@@ -67,15 +68,14 @@ def _percentile(pick: Callable[[list[Any], float], Any]) -> Callable[[list[Any] 
     return final
 
 
-def _most_frequent(state: list[Any] | None) -> Any:
-    if state is None:
-        return None
-    best, most = None, 0
-    for value, run in groupby(state[1:]):
-        count = sum(1 for _ in run)
-        if count > most:
-            best, most = value, count
-    return best
+def _most_frequent(types: Sequence[SqlType]) -> Callable[[list[Any] | None], Any]:
+    """Return the final function of mode(). Values may be equal without being the same, as in citext."""
+    key = group_key(types[0])
+
+    def final(state: list[Any] | None) -> Any:
+        return state and max((list(run) for _, run in groupby(state[1:], key)), key=len)[0]
+
+    return final
 
 
 _ordered_set = partial(Aggregate, step=_gather, ordered_set=True)
@@ -86,5 +86,5 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     *(_percentile_cont((t, array_of(FLOAT8)), array_of(t)) for t in (FLOAT8, INTERVAL)),
     _percentile_disc((ANYELEMENT, FLOAT8), ANYELEMENT),
     _percentile_disc((ANYELEMENT, array_of(FLOAT8)), ANYARRAY),
-    _ordered_set("mode", (ANYELEMENT,), ANYELEMENT, final=_most_frequent),
+    _ordered_set("mode", (ANYELEMENT,), ANYELEMENT, final=Generic(_most_frequent)),
 )
