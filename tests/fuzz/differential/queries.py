@@ -294,7 +294,8 @@ class Queries(Expressions):
         (table, scope), (other, inner) = self.table(), self.table()
         column = self.pick(inner.columns)
         join, on = self.pick((("CROSS JOIN", ""), ("LEFT JOIN", " ON true")))
-        rows = f"SELECT {column} AS x FROM {other} WHERE {{}} ORDER BY {column}::text || '', concat({column}) LIMIT {{}}"
+        order = f"{column}::text || '', concat({column})"
+        rows = f"SELECT {column} AS x FROM {other} WHERE {{}} ORDER BY {order} LIMIT {{}}"
         columns = [self.pick(scope.columns), Node(column.kind, "l.x")]
         text = f"SELECT {{}} FROM {table} {join} LATERAL ({rows}) l{on}"
         return _query(text, columns, self.on(scope, inner), self._count())
