@@ -110,7 +110,7 @@ def _harm(
     async def compare_nothing(watch: ClockWatch, others: list[Any], host_id: str | None) -> None:
         """So that no other call is under way."""
 
-    monkeypatch.setattr(ClockWatch, "look", compare_nothing)
+    monkeypatch.setattr(ClockWatch, "check", compare_nothing)
     wire, seen = world.network.wire, list[str]()
 
     def chosen(message: bytes, what: str) -> bytes:
