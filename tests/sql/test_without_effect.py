@@ -16,6 +16,7 @@ from pathlib import Path
 from tests.goldenlib import REWRITE_VARIABLE
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.without_effect import declarations
+from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.querytree import Node
 from txndb.sql.session.settings import AUTHORIZATION, ROLE
@@ -100,6 +101,9 @@ def dropped_by_the_parser() -> Iterator[str]:
                 used = {one.id for one in ast.walk(node) if isinstance(one, ast.Name)}
                 given = [one.arg for one in (*node.args.args[2:], node.args.vararg) if one]
                 yield from (f"{node.name}.{name}" for name in given if name not in used)
+    for name, action in ACTIONS.items():
+        if isinstance(action, NodeBuilder):
+            yield from (f"{name}.{child}" for child in action.children if child[0] == "_")
     for rule, body in re.findall(
         r"^\??(\w+):(.*(?:\n +\|.*)*)", (SQL / "parse/grammar.lark").read_text(), re.M
     ):

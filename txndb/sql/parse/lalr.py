@@ -22,11 +22,12 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from txndb.errors import InternalError
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.parse.tables import GRAMMAR, TABLES, Tables, decode, grammar_hash
 from txndb.sql.parse.tokens import Token, syntax_error
@@ -75,10 +76,6 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
 """The next word decides what these words mean, as in PostgreSQL's base_yylex. AS OF also needs SYSTEM."""
 
 
-class HasLookahead(Protocol):
-    lookahead: Token
-
-
 Action = Callable[..., Any]
 
 
@@ -110,7 +107,7 @@ class Parser:
                         found.setdefault(state, {})[kind] = (action, keep is None, goto["expr"])
         return found
 
-    def parse(self, sql: str, tokens: list[Token], ctx: HasLookahead) -> Any:
+    def parse(self, sql: str, tokens: list[Token], ctx: ParseContext) -> Any:
         """The value of the start rule for one statement's tokens (the last is EOF or SEMICOLON)."""
         tables, rules = self._tables, self._rules
         action_rows, goto_rows = tables.actions, tables.gotos
@@ -172,7 +169,7 @@ class Parser:
         raise InternalError("the token list had no end")
 
     def _raise_if_unsupported(
-        self, row: dict[str, int], starts: list[int], ctx: HasLookahead, token: Token
+        self, row: dict[str, int], starts: list[int], ctx: ParseContext, token: Token
     ) -> None:
         """Raise the error of an `unsupported_…` rule that is complete in this state, whatever follows (invariant 4)."""
         for act in row.values():

@@ -25,7 +25,7 @@ from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
-from txndb.sql.parse.tokens import Token, check_length, syntax_error, tokenize
+from txndb.sql.parse.tokens import Token, check_length, tokenize
 
 _UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
 _DDL_VERBS: Final = words("create drop alter")
@@ -244,6 +244,3 @@ def _reject_unsupported_clause(tokens: list[Token], error: SqlError) -> None:
         what = "WHERE CURRENT OF"
     if what:
         raise FeatureNotSupportedError(f"{what} is not supported yet", position=at.start + 1) from None
-
-
-__all__ = ["check_depth", "parse", "parse_one", "syntax_error"]

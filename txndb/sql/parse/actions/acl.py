@@ -23,7 +23,7 @@ from txndb.sql.parse.acltree import (
     RoleOption,
     RowSecurity,
 )
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.routinetree import Signature
 from txndb.sql.parse.tokens import Token
 
@@ -55,6 +55,15 @@ def _role_names(granted: list[Privilege]) -> tuple[str, ...]:
 # --- roles
 
 
+role_password = NodeBuilder(RoleOption, "value", name="password")
+role_limit = NodeBuilder(RoleOption, "value", name="connection_limit")
+role_valid = NodeBuilder(RoleOption, "value", name="valid_until")
+drop_role = NodeBuilder(DropRole, "_noun if_exists names", if_exists=False)
+drop_owned = NodeBuilder(ChangeOwned, "roles cascade", heir=None)
+reassign_owned = NodeBuilder(ChangeOwned, "roles heir")
+reset_authorization = NodeBuilder(ast.ResetParameter, name="session_authorization")
+
+
 def own_role(ctx: ParseContext, pos: int) -> str:
     return CURRENT_USER
 
@@ -67,18 +76,6 @@ def role_flag(ctx: ParseContext, pos: int, word: str) -> RoleOption:
     if word.removeprefix("no") not in _FLAGS:
         raise sql_error("42601", f'unrecognized role option "{word}"', position=pos)
     return RoleOption(word.removeprefix("no"), word in _FLAGS, pos=pos)
-
-
-def role_password(ctx: ParseContext, pos: int, password: str | None) -> RoleOption:
-    return RoleOption("password", password, pos=pos)
-
-
-def role_limit(ctx: ParseContext, pos: int, count: int) -> RoleOption:
-    return RoleOption("connection_limit", count, pos=pos)
-
-
-def role_valid(ctx: ParseContext, pos: int, until: Token) -> RoleOption:
-    return RoleOption("valid_until", until.value, pos=pos)
 
 
 def role_list(ctx: ParseContext, pos: int, word: Token, roles: list[str]) -> RoleOption:
@@ -111,18 +108,6 @@ def alter_group(
     return GrantRole(verb.kind == "ADD", (name,), tuple(members), tag="ALTER ROLE", pos=pos)
 
 
-def drop_role(ctx: ParseContext, pos: int, _noun: str, if_exists: bool | None, names: list[str]) -> DropRole:
-    return DropRole(tuple(names), bool(if_exists), pos=pos)
-
-
-def drop_owned(ctx: ParseContext, pos: int, roles: list[str], cascade: bool | None) -> ChangeOwned:
-    return ChangeOwned(tuple(roles), None, bool(cascade), pos=pos)
-
-
-def reassign_owned(ctx: ParseContext, pos: int, roles: list[str], heir: str) -> ChangeOwned:
-    return ChangeOwned(tuple(roles), heir, pos=pos)
-
-
 def grant_role(
     ctx: ParseContext,
     pos: int,
@@ -150,19 +135,11 @@ def set_authorization(ctx: ParseContext, pos: int, local: bool | None, name: str
     return replace(set_role(ctx, pos, local, None, name), name="session_authorization")
 
 
-def reset_authorization(ctx: ParseContext, pos: int) -> ast.ResetParameter:
-    return ast.ResetParameter("session_authorization", pos=pos)
-
-
 # --- privileges
 
 
-def privilege(ctx: ParseContext, pos: int, word: str, columns: list[str] | None) -> Privilege:
-    return Privilege(word, tuple(columns or ()), pos=pos)
-
-
-def all_privileges(ctx: ParseContext, pos: int, columns: list[str] | None) -> Privilege:
-    return privilege(ctx, pos, "all", columns)
+privilege = NodeBuilder(Privilege, "word columns")
+all_privileges = NodeBuilder(Privilege, "columns", word="all")
 
 
 def grant_tables(ctx: ParseContext, pos: int, names: list[ast.Name]) -> _Objects:
@@ -239,8 +216,10 @@ def default_privileges(
 # --- policies
 
 
-def policy_command(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
+rename_policy = NodeBuilder(Policy, "name table text", verb="RENAME")
+comment_policy = NodeBuilder(Policy, "name table text", verb="COMMENT")
+drop_policy = NodeBuilder(Policy, "if_exists name table _cascade", verb="DROP")
+enable_row_security = NodeBuilder(RowSecurity, "on")
 
 
 def policy_parts(
@@ -266,24 +245,6 @@ def create_policy(
 
 def alter_policy(ctx: ParseContext, pos: int, name: str, table: ast.Name, parts: _Parts) -> Policy:
     return Policy("ALTER", name, table, *parts, pos=pos)
-
-
-def rename_policy(ctx: ParseContext, pos: int, name: str, table: ast.Name, new: str) -> Policy:
-    return Policy("RENAME", name, table, text=new, pos=pos)
-
-
-def comment_policy(ctx: ParseContext, pos: int, name: str, table: ast.Name, text: str | None) -> Policy:
-    return Policy("COMMENT", name, table, text=text or "", pos=pos)
-
-
-def drop_policy(
-    ctx: ParseContext, pos: int, if_exists: bool | None, name: str, table: ast.Name, _cascade: bool | None
-) -> Policy:
-    return Policy("DROP", name, table, if_exists=bool(if_exists), pos=pos)
-
-
-def enable_row_security(ctx: ParseContext, pos: int, on: bool) -> RowSecurity:
-    return RowSecurity(on, pos=pos)
 
 
 def force_row_security(ctx: ParseContext, pos: int, no: Token | None) -> RowSecurity:

@@ -2,25 +2,42 @@
 
 from __future__ import annotations
 
-from typing import Any, NoReturn
+from collections.abc import Sequence
+from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, pairs_of, unsupported
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of, unsupported
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
 from txndb.sql.parse.tokens import Token
 
+add_column = NodeBuilder(ast.AddColumn, "if_not_exists column")
+drop_column = NodeBuilder(ast.DropColumn, "if_exists name cascade")
+drop_constraint = NodeBuilder(ast.DropConstraint, "if_exists name cascade")
+set_default = NodeBuilder(ast.SetDefault, "column expr")
+set_not_null = NodeBuilder(ast.SetNotNull, "column", not_null=True)
+drop_not_null = NodeBuilder(ast.SetNotNull, "column", not_null=False)
+set_type = NodeBuilder(ast.SetType, "column type collation using")
+drop_identity = NodeBuilder(ast.SetIdentity, "column if_exists", identity="")
+drop_expression = NodeBuilder(ast.DropExpression, "column if_exists")
+cluster_on = NodeBuilder(ast.ClusterOn, "index")
+validate_constraint = NodeBuilder(ast.ValidateConstraint, "name")
+rename_column = NodeBuilder(ast.RenameColumn, "old new")
+rename_constraint = NodeBuilder(ast.RenameConstraint, "old new")
+rename_table = NodeBuilder(ast.RenameTable, "new")
+
 
 def alter_table(
     ctx: ParseContext,
     pos: int,
+    word: Token,
     if_exists: bool | None,
     table: ast.Name,
     actions: list[ast.AlterAction],
-    kind: Any = "TABLE",
 ) -> ast.AlterTable:
+    kind: Final = "TABLE" if word.kind == "TABLE" else "INDEX"
     for action in actions:
         renames = isinstance(action, ast.RenameTable | ast.RenameColumn | ast.RenameConstraint)
         if isinstance(action, ast.Attach) and (action.bound is None) != (kind == "INDEX"):
@@ -32,74 +49,21 @@ def alter_table(
     return ast.AlterTable(table, tuple(actions), bool(if_exists), kind, pos=pos)
 
 
-def alter_index(
-    ctx: ParseContext, pos: int, if_exists: bool | None, table: ast.Name, actions: list[ast.AlterAction]
+def split(
+    ctx: ParseContext,
+    pos: int,
+    word: Any,
+    if_exists: bool | None,
+    table: ast.Name,
+    verb: Token,
+    rows: Sequence[Row] = (),
 ) -> ast.AlterTable:
-    return alter_table(ctx, pos, if_exists, table, actions, "INDEX")
-
-
-def split_table(
-    ctx: ParseContext, pos: int, if_exists: bool | None, table: ast.Name, rows: list[Row], kind: Any = "TABLE"
-) -> ast.AlterTable:
-    action = ast.SplitAt(tuple(tuple(row) for row in rows), pos=pos)
-    return ast.AlterTable(table, (action,), bool(if_exists), kind, pos=pos)
-
-
-def split_index(
-    ctx: ParseContext, pos: int, if_exists: bool | None, table: ast.Name, rows: list[Row]
-) -> ast.AlterTable:
-    return split_table(ctx, pos, if_exists, table, rows, "INDEX")
-
-
-def add_column(ctx: ParseContext, pos: int, column: ast.ColumnDef) -> ast.AlterAction:
-    return ast.AddColumn(column, pos=pos)
-
-
-def add_column_if(ctx: ParseContext, pos: int, _if: bool, column: ast.ColumnDef) -> ast.AlterAction:
-    return ast.AddColumn(column, True, pos=pos)
+    action = ast.SplitAt(tuple(map(tuple, rows)), verb.kind == "UNSPLIT", pos=pos)
+    return ast.AlterTable(table, (action,), bool(if_exists), word.kind, pos=pos)
 
 
 def add_constraint(ctx: ParseContext, pos: int, constraints: list[ast.Constraint]) -> ast.AlterAction:
     return ast.AddConstraint(constraints[0], pos=pos)
-
-
-def drop_column(
-    ctx: ParseContext, pos: int, if_exists: bool | None, name: Token, cascade: bool | None
-) -> ast.AlterAction:
-    return ast.DropColumn(name.value, bool(if_exists), bool(cascade), pos=pos)
-
-
-def drop_constraint(
-    ctx: ParseContext, pos: int, if_exists: bool | None, name: Token, cascade: bool | None
-) -> ast.AlterAction:
-    return ast.DropConstraint(name.value, bool(if_exists), bool(cascade), pos=pos)
-
-
-def set_default(ctx: ParseContext, pos: int, column: Token, expr: ast.Expr) -> ast.AlterAction:
-    return ast.SetDefault(column.value, expr, pos=pos)
-
-
-def drop_default(ctx: ParseContext, pos: int, column: Token) -> ast.AlterAction:
-    return ast.SetDefault(column.value, None, pos=pos)
-
-
-def set_not_null(ctx: ParseContext, pos: int, column: Token) -> ast.AlterAction:
-    return ast.SetNotNull(column.value, True, pos=pos)
-
-
-def drop_not_null(ctx: ParseContext, pos: int, column: Token) -> ast.AlterAction:
-    return ast.SetNotNull(column.value, False, pos=pos)
-
-
-def set_type(
-    ctx: ParseContext,
-    pos: int,
-    column: Token,
-    type_: ast.TypeName,
-    collation: ast.Name | None,
-    using: ast.Expr | None,
-) -> ast.AlterAction:
-    return ast.SetType(column.value, type_, using, collation, pos=pos)
 
 
 def add_identity(
@@ -122,14 +86,6 @@ def set_identity(
     options = [change for change in changes if "identity" not in change]
     given = sequence_definition(ctx, pos, options) if options else None
     return ast.SetIdentity(column.value, kinds[0] if kinds else None, options=given, pos=pos)
-
-
-def drop_identity(ctx: ParseContext, pos: int, column: Token, if_exists: bool | None) -> ast.AlterAction:
-    return ast.SetIdentity(column.value, "", if_exists=bool(if_exists), pos=pos)
-
-
-def drop_expression(ctx: ParseContext, pos: int, column: Token, if_exists: bool | None) -> ast.AlterAction:
-    return ast.DropExpression(column.value, bool(if_exists), pos=pos)
 
 
 def options_change(
@@ -156,10 +112,6 @@ def set_persistence(ctx: ParseContext, pos: int, word: Token) -> ast.AlterAction
     return ast.SetPersistence(word.kind, pos=pos)
 
 
-def cluster_on(ctx: ParseContext, pos: int, index: str | None = None) -> ast.AlterAction:
-    return ast.ClusterOn(index, pos=pos)
-
-
 def replica_identity(ctx: ParseContext, pos: int, word: Token, index: str | None = None) -> ast.AlterAction:
     return ast.ReplicaIdentity(word.kind, index, pos=pos)
 
@@ -172,19 +124,3 @@ def alter_constraint(
     ctx: ParseContext, pos: int, name: Token, attributes: list[Attribute] | None
 ) -> ast.AlterAction:
     return ast.AlterConstraint(name.value, deferral_of(attributes or []), pos=pos)
-
-
-def validate_constraint(ctx: ParseContext, pos: int, name: Token) -> ast.AlterAction:
-    return ast.ValidateConstraint(name.value, pos=pos)
-
-
-def rename_column(ctx: ParseContext, pos: int, old: Token, new: Token) -> ast.AlterAction:
-    return ast.RenameColumn(old.value, new.value, pos=pos)
-
-
-def rename_constraint(ctx: ParseContext, pos: int, old: Token, new: Token) -> ast.AlterAction:
-    return ast.RenameConstraint(old.value, new.value, pos=pos)
-
-
-def rename_table(ctx: ParseContext, pos: int, new: Token) -> ast.AlterAction:
-    return ast.RenameTable(new.value, pos=pos)

@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast, precedence
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.precedence import Item
 from txndb.sql.parse.tokens import Token
 
 _TRIMS: Final = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim", None: "btrim"}
+
+
+window_spec = NodeBuilder(ast.WindowSpec, "base partition_by order_by frame")
+named_window = NodeBuilder(ast.NamedWindow, "name spec")
+frame_open = NodeBuilder(ast.Frame, "mode start exclude")
+frame_between = NodeBuilder(ast.Frame, "mode start end exclude")
+bound_unbounded = NodeBuilder(ast.FrameBound, "preceding", kind="UNBOUNDED")
+bound_current = NodeBuilder(ast.FrameBound, kind="CURRENT")
+bound_offset = NodeBuilder(ast.FrameBound, "offset preceding", kind="OFFSET")
+call_distinct = NodeBuilder(ast.FunctionCall, "name args order_by", distinct=True)
+substring_call = NodeBuilder(ast.FunctionCall, "args", name=("substring",))
+named_argument = NodeBuilder(ast.NamedArg, "name value")
+extract_field = NodeBuilder(ast.Literal, "value", kind="string")
+value_function = NodeBuilder(ast.SqlValueFunction, "name precision")
 
 
 def function_call(
@@ -35,64 +49,6 @@ def window_name(ctx: ParseContext, pos: int, name: Token) -> ast.WindowSpec:
     return ast.WindowSpec(name.value, named=True, pos=name.start + 1)
 
 
-def window_spec(
-    ctx: ParseContext,
-    pos: int,
-    base: Token | None,
-    partition: list[ast.Expr] | None,
-    order_by: list[ast.SortKey] | None,
-    frame: ast.Frame | None,
-) -> ast.WindowSpec:
-    name = base.value if base is not None else None
-    return ast.WindowSpec(name, tuple(partition or ()), tuple(order_by or ()), frame, pos=pos)
-
-
-def named_window(ctx: ParseContext, pos: int, name: Token, spec: ast.WindowSpec) -> ast.NamedWindow:
-    return ast.NamedWindow(name.value, spec, pos=pos)
-
-
-def frame_mode(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
-def frame_open(ctx: ParseContext, pos: int, mode: Any, start: ast.FrameBound, exclude: Any) -> ast.Frame:
-    return ast.Frame(mode, start, None, exclude, pos=pos)
-
-
-def frame_between(
-    ctx: ParseContext, pos: int, mode: Any, start: ast.FrameBound, end: ast.FrameBound, exclude: Any
-) -> ast.Frame:
-    return ast.Frame(mode, start, end, exclude, pos=pos)
-
-
-def frame_side(ctx: ParseContext, pos: int, word: Token) -> bool:
-    return word.kind == "PRECEDING"
-
-
-def bound_unbounded(ctx: ParseContext, pos: int, preceding: bool) -> ast.FrameBound:
-    return ast.FrameBound("UNBOUNDED", preceding, pos=pos)
-
-
-def bound_current(ctx: ParseContext, pos: int) -> ast.FrameBound:
-    return ast.FrameBound("CURRENT", pos=pos)
-
-
-def bound_offset(ctx: ParseContext, pos: int, offset: ast.Expr, preceding: bool) -> ast.FrameBound:
-    return ast.FrameBound("OFFSET", preceding, offset, pos=pos)
-
-
-def exclude_current(ctx: ParseContext, pos: int) -> str:
-    return "CURRENT"
-
-
-def exclude_group(ctx: ParseContext, pos: int) -> str:
-    return "GROUP"
-
-
-def exclude_ties(ctx: ParseContext, pos: int) -> str:
-    return "TIES"
-
-
 def call_empty(ctx: ParseContext, pos: int, name: list[str]) -> ast.FunctionCall:
     return ast.FunctionCall(tuple(name), pos=pos)
 
@@ -107,52 +63,24 @@ def call_args(
     return ast.FunctionCall(tuple(name), tuple(args), order_by=tuple(order_by or ()), pos=pos)
 
 
-def call_distinct(
-    ctx: ParseContext, pos: int, name: list[str], args: list[ast.Expr], order_by: list[ast.SortKey] | None
-) -> ast.FunctionCall:
-    return ast.FunctionCall(tuple(name), tuple(args), True, order_by=tuple(order_by or ()), pos=pos)
-
-
 def call_variadic(
-    ctx: ParseContext, pos: int, name: list[str], last: ast.Expr, order_by: list[ast.SortKey] | None
-) -> ast.FunctionCall:
-    return call_args_variadic(ctx, pos, name, [], last, order_by)
-
-
-def call_args_variadic(
     ctx: ParseContext,
     pos: int,
     name: list[str],
-    args: list[ast.Expr],
+    args: list[ast.Expr] | None,
     last: ast.Expr,
     order_by: list[ast.SortKey] | None,
 ) -> ast.FunctionCall:
     keys = tuple(order_by or ())
-    return ast.FunctionCall(tuple(name), (*args, last), variadic=True, order_by=keys, pos=pos)
-
-
-def named_argument(ctx: ParseContext, pos: int, name: Token, value: ast.Expr) -> ast.Expr:
-    return ast.NamedArg(name.value, value, pos=pos)
+    return ast.FunctionCall(tuple(name), (*(args or ()), last), variadic=True, order_by=keys, pos=pos)
 
 
 def _call(ctx: ParseContext, pos: int, name: str, *args: ast.Expr | None) -> ast.Expr:
     return ast.FunctionCall((name,), tuple(a for a in args if a is not None), pos=pos)
 
 
-def extract_field(ctx: ParseContext, pos: int, field: Token) -> ast.Expr:
-    return ast.Literal("string", field.value, pos=pos)
-
-
 def extract(ctx: ParseContext, pos: int, field: ast.Expr, source: ast.Expr) -> ast.Expr:
     return _call(ctx, pos, "extract", field, source)
-
-
-def substring_empty(ctx: ParseContext, pos: int) -> ast.Expr:
-    return _call(ctx, pos, "substring")
-
-
-def substring_call(ctx: ParseContext, pos: int, args: list[ast.Expr]) -> ast.Expr:
-    return _call(ctx, pos, "substring", *args)
 
 
 def substring_from(
@@ -186,10 +114,6 @@ def overlay(
     return _call(ctx, pos, "overlay", text, new, start, count)
 
 
-def trim_side(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.value
-
-
 def trim(ctx: ParseContext, pos: int, side: str | None, args: list[ast.Expr]) -> ast.Expr:
     return _call(ctx, pos, _TRIMS[side], *args)
 
@@ -198,10 +122,6 @@ def trim_from(
     ctx: ParseContext, pos: int, side: str | None, what: ast.Expr, args: list[ast.Expr]
 ) -> ast.Expr:
     return _call(ctx, pos, _TRIMS[side], *args, what)
-
-
-def value_function(ctx: ParseContext, pos: int, word: Token, precision: int | None = None) -> ast.Expr:
-    return ast.SqlValueFunction(word.value, precision, pos=pos)
 
 
 def value_function_call(ctx: ParseContext, pos: int, word: Token) -> ast.Expr:

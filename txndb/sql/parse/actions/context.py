@@ -1,12 +1,14 @@
-"""The context that every parser action receives, and the errors that actions raise."""
+"""The context that every parser action receives, and the helpers that actions share."""
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import Any, Generic, NoReturn, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.sql.parse import ast
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
+
+N = TypeVar("N", bound=ast.Node)
 
 
 class ParseContext:
@@ -33,3 +35,29 @@ def unsupported(what: str, pos: int) -> NoReturn:
 def pairs_of(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str], ...]:
     """Return the names and values of WITH (…). A name without a value means true."""
     return tuple((option.name, "true" if option.value is None else option.value) for option in options or ())
+
+
+class NodeBuilder(Generic[N]):
+    """The action of a rule whose children are the fields of one node.
+
+    `children` names the field of each child in order, and a leading `_` ignores the child. A token is stored as its
+    value and a list as a tuple. A field whose child is absent takes its value from `fixed`, then from the node's
+    default, and is otherwise None.
+    """
+
+    def __init__(self, node: type[N], children: str = "", **fixed: object) -> None:
+        self._node = node
+        self.children = children.split()
+        defaults = dict(
+            zip(reversed(node.__struct_fields__), reversed(node.__struct_defaults__), strict=False)
+        )
+        self._fixed = {name: None for name in node.__struct_fields__ if name not in defaults} | fixed
+
+    def __call__(self, ctx: ParseContext, pos: int, *children: object) -> N:
+        fields: dict[str, Any] = dict(self._fixed)
+        for name, child in zip(self.children, children, strict=False):
+            if child is not None and name[0] != "_":
+                fields[name] = (
+                    child.value if type(child) is Token else tuple(child) if type(child) is list else child
+                )
+        return self._node(**fields, pos=pos)

@@ -38,25 +38,9 @@ def copy_query(
     return ast.Copy("TO", None, (), query, copy_options(pos, "TO", settings or []), pos=pos)
 
 
-def copy_from(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
 def copy_source(ctx: ParseContext, pos: int, word: Token) -> None:
     if word.kind in ("STRING", "PROGRAM"):
         unsupported("COPY with a file or a program on the server is", pos)
-
-
-def copy_options_new(ctx: ParseContext, pos: int, settings: list[CopySetting]) -> list[CopySetting]:
-    return settings
-
-
-def copy_options_old(ctx: ParseContext, pos: int, settings: list[CopySetting]) -> list[CopySetting]:
-    return settings
-
-
-def copy_option_name(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.value
 
 
 def copy_star(ctx: ParseContext, pos: int) -> list[str]:
@@ -67,49 +51,14 @@ def copy_option(ctx: ParseContext, pos: int, name: str, value: str | list[str] |
     return (name, value, pos)
 
 
-def copy_binary(ctx: ParseContext, pos: int, _word: Token) -> CopySetting:
-    return ("format", "binary", pos)
+def copy_format(ctx: ParseContext, pos: int, word: Token) -> CopySetting:
+    return ("format", word.value, pos)
 
 
-def copy_csv(ctx: ParseContext, pos: int) -> CopySetting:
-    return ("format", "csv", pos)
+def copy_word(ctx: ParseContext, pos: int, word: Token, text: Token | None = None) -> CopySetting:
+    return (word.value, None if text is None else text.value, pos)
 
 
-def copy_freeze(ctx: ParseContext, pos: int, _word: Token) -> CopySetting:
-    return ("freeze", None, pos)
-
-
-def copy_header(ctx: ParseContext, pos: int, _word: Token) -> CopySetting:
-    return ("header", None, pos)
-
-
-def copy_delimiter(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
-    return ("delimiter", text.value, pos)
-
-
-def copy_null(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
-    return ("null", text.value, pos)
-
-
-def copy_quote(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
-    return ("quote", text.value, pos)
-
-
-def copy_escape(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
-    return ("escape", text.value, pos)
-
-
-def copy_encoding(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
-    return ("encoding", text.value, pos)
-
-
-def copy_force_quote(ctx: ParseContext, pos: int, columns: list[str]) -> CopySetting:
-    return ("force_quote", columns, pos)
-
-
-def copy_force_not_null(ctx: ParseContext, pos: int, columns: list[str]) -> CopySetting:
-    return ("force_not_null", columns, pos)
-
-
-def copy_force_null(ctx: ParseContext, pos: int, columns: list[str]) -> CopySetting:
-    return ("force_null", columns, pos)
+def copy_force(ctx: ParseContext, pos: int, *children: Any) -> CopySetting:
+    *words, columns = children
+    return ("_".join(word.value for word in words), columns, pos)

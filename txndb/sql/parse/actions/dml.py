@@ -10,6 +10,9 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
 
+Place = Callable[[ast.Expr], ast.Expr]
+"""Applies a subscript, a slice or a field to the target of an assignment."""
+
 
 class _Part(ast.Name, frozen=True, eq=False, kw_only=True):
     """An entry of INSERT's column list that names an array element or a field of the column."""
@@ -57,24 +60,22 @@ def insert(
     )
 
 
-def insert_source(ctx: ParseContext, pos: int, query: ast.Query) -> InsertSource:
-    return InsertSource([], query)
-
-
-def insert_overriding(ctx: ParseContext, pos: int, overriding: str, query: ast.Query) -> InsertSource:
+def insert_source(ctx: ParseContext, pos: int, overriding: str | None, query: ast.Query) -> InsertSource:
     return InsertSource([], query, overriding)
 
 
-def insert_part(
-    ctx: ParseContext, pos: int, name: str, places: list[Callable[[ast.Expr], ast.Expr]]
-) -> ast.Name:
-    target: ast.Expr = ast.ColumnRef((name,), pos=pos)
+def insert_part(ctx: ParseContext, pos: int, name: str, places: list[Place]) -> ast.Name:
+    return _Part((name,), target=_part_of(name, places, pos), pos=pos)
+
+
+def _part_of(column: str, places: list[Place], pos: int) -> ast.Expr:
+    target: ast.Expr = ast.ColumnRef((column,), pos=pos)
     for place in places:
         target = place(target)
-    return _Part((name,), target=target, pos=pos)
+    return target
 
 
-def field_place(ctx: ParseContext, pos: int, name: str) -> Callable[[ast.Expr], ast.Expr]:
+def field_place(ctx: ParseContext, pos: int, name: str) -> Place:
     return lambda base: ast.FieldSelect(base, name, pos=base.pos)
 
 
@@ -82,22 +83,14 @@ def insert_column(ctx: ParseContext, pos: int, name: str) -> ast.Name:
     return ast.Name((name,), pos=pos)
 
 
-def insert_columns(ctx: ParseContext, pos: int, columns: list[ast.Name], query: ast.Query) -> InsertSource:
-    return InsertSource(columns, query)
-
-
-def insert_columns_overriding(
-    ctx: ParseContext, pos: int, columns: list[ast.Name], overriding: str, query: ast.Query
+def insert_columns(
+    ctx: ParseContext, pos: int, columns: list[ast.Name], overriding: str | None, query: ast.Query
 ) -> InsertSource:
     return InsertSource(columns, query, overriding)
 
 
 def insert_default(ctx: ParseContext, pos: int) -> InsertSource:
     return InsertSource([], None)
-
-
-def overriding(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
 
 
 def conflict_nothing(ctx: ParseContext, pos: int, target: ConflictTarget | None) -> ast.OnConflict:
@@ -162,23 +155,18 @@ def assign_one(ctx: ParseContext, pos: int, column: Token, value: ast.Expr) -> a
     return ast.Assignment((column.value,), value, pos=pos)
 
 
-def element_place(ctx: ParseContext, pos: int, index: ast.Expr) -> Callable[[ast.Expr], ast.Expr]:
+def element_place(ctx: ParseContext, pos: int, index: ast.Expr) -> Place:
     return lambda base: ast.Subscript(base, index, pos=base.pos)
 
 
-def slice_place(
-    ctx: ParseContext, pos: int, lower: ast.Expr | None, upper: ast.Expr | None
-) -> Callable[[ast.Expr], ast.Expr]:
+def slice_place(ctx: ParseContext, pos: int, lower: ast.Expr | None, upper: ast.Expr | None) -> Place:
     return lambda base: ast.Slice(base, lower, upper, pos=base.pos)
 
 
 def assign_element(
-    ctx: ParseContext, pos: int, column: Token, places: list[Callable[[ast.Expr], ast.Expr]], value: ast.Expr
+    ctx: ParseContext, pos: int, column: Token, places: list[Place], value: ast.Expr
 ) -> ast.Assignment:
-    target: ast.Expr = ast.ColumnRef((column.value,), pos=pos)
-    for place in places:
-        target = place(target)
-    return ast.Assignment((column.value,), value, target=target, pos=pos)
+    return ast.Assignment((column.value,), value, target=_part_of(column.value, places, pos), pos=pos)
 
 
 def assign_many(ctx: ParseContext, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
@@ -205,11 +193,5 @@ def delete(
     returning: list[ast.Target] | None,
 ) -> ast.Delete:
     return ast.Delete(
-        table,
-        alias,
-        tuple(using or ()),
-        where,
-        tuple(returning or ()),
-        tuple(with_ or ()),
-        pos=pos,
+        table, alias, tuple(using or ()), where, tuple(returning or ()), tuple(with_ or ()), pos=pos
     )

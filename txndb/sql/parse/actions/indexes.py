@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, pairs_of
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
 from txndb.sql.parse.tokens import Token
 
-
-class IndexName(NamedTuple):
-    name: str
-    if_not_exists: bool
+index_column = NodeBuilder(ast.ColumnRef, "parts")
+reindex = NodeBuilder(ast.Reindex, "kind concurrently name")
+database_setting = NodeBuilder(ast.AlterSettings, "database change", role=None)
+role_setting = NodeBuilder(ast.AlterSettings, "_noun role database change")
+create_database = NodeBuilder(ast.CreateDatabase, "if_not_exists name options")
+alter_database = NodeBuilder(ast.AlterDatabase, "name options")
+database_option = NodeBuilder(ast.StorageParameter, "name value")
 
 
 def create_index(
@@ -19,7 +22,7 @@ def create_index(
     pos: int,
     unique: bool | None,
     concurrently: bool | None,
-    name: IndexName | None,
+    name: tuple[bool | None, Token] | None,
     table: ast.Name,
     method: str | None,
     elements: list[ast.IndexElement],
@@ -32,10 +35,10 @@ def create_index(
     return ast.CreateIndex(
         table,
         tuple(elements),
-        name.name if name else None,
+        name[1].value if name else None,
         bool(unique),
         bool(concurrently),
-        name is not None and name.if_not_exists,
+        bool(name and name[0]),
         method or "btree",
         tuple(include or ()),
         where,
@@ -43,14 +46,6 @@ def create_index(
         ast.Storage(pairs_of(options), tablespace),
         pos=pos,
     )
-
-
-def index_name(ctx: ParseContext, pos: int, name: Token) -> IndexName:
-    return IndexName(name.value, False)
-
-
-def index_name_if(ctx: ParseContext, pos: int, _if: bool, name: Token) -> IndexName:
-    return IndexName(name.value, True)
 
 
 def index_element(
@@ -67,64 +62,8 @@ def index_element(
     return ast.IndexElement(expr, bool(down), nulls, opclass[-1] if opclass else "", pos=pos)
 
 
-def index_column(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Expr:
-    return ast.ColumnRef(tuple(parts), pos=pos)
-
-
-def reindex(ctx: ParseContext, pos: int, kind: str, concurrently: bool | None, name: ast.Name) -> ast.Reindex:
-    return ast.Reindex(kind, name, bool(concurrently), pos=pos)
-
-
-def database_setting(ctx: ParseContext, pos: int, database: str, change: Any) -> ast.AlterSettings:
-    return ast.AlterSettings(database, None, change, pos=pos)
-
-
-def role_setting(
-    ctx: ParseContext, pos: int, _noun: None, role: str, database: str | None, change: Any
-) -> ast.AlterSettings:
-    return ast.AlterSettings(database, role, change, pos=pos)
-
-
-def create_database(
-    ctx: ParseContext,
-    pos: int,
-    if_not_exists: bool | None,
-    name: Token,
-    options: list[ast.StorageParameter] | None,
-) -> ast.CreateDatabase:
-    return ast.CreateDatabase(name.value, tuple(options or ()), bool(if_not_exists), pos=pos)
-
-
-def alter_database(
-    ctx: ParseContext, pos: int, name: str, options: list[ast.StorageParameter]
-) -> ast.AlterDatabase:
-    return ast.AlterDatabase(name, tuple(options), pos=pos)
-
-
 def word_connection_limit(ctx: ParseContext, pos: int) -> str:
     return "connection_limit"
-
-
-def database_option(ctx: ParseContext, pos: int, name: str, value: str) -> ast.StorageParameter:
-    return ast.StorageParameter(name, value, pos=pos)
-
-
-def word_tablespace(ctx: ParseContext, pos: int) -> str:
-    return "tablespace"
-
-
-def word_encoding(ctx: ParseContext, pos: int) -> str:
-    return "encoding"
-
-
-def excluding(ctx: ParseContext, pos: int, operator: Token) -> str:
-    return operator.value
-
-
-def excluded(
-    ctx: ParseContext, pos: int, element: ast.IndexElement, operator: str
-) -> tuple[ast.IndexElement, str]:
-    return element, operator
 
 
 def exclude(

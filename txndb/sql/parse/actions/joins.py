@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.tokens import Token
 
@@ -16,6 +16,11 @@ from txndb.sql.parse.tokens import Token
 class Using(NamedTuple):
     columns: tuple[str, ...]
     alias: str | None
+
+
+column_type = NodeBuilder(ast.ColumnType, "name type")
+join_cross = NodeBuilder(ast.Join, "left right", kind="CROSS")
+join_natural = NodeBuilder(ast.Join, "left kind right", natural=True)
 
 
 def alias(ctx: ParseContext, pos: int, name: Token, columns: list[str] | None) -> ast.Alias:
@@ -53,19 +58,14 @@ def rows_from(
 
 
 def table_function(
-    ctx: ParseContext, pos: int, call: Any, ordinality: bool | None = None, alias: ast.Alias | None = None
-) -> Any:
-    return ast.FunctionRef(call, alias, False, bool(ordinality), pos=pos)
-
-
-def table_function_lateral(
-    ctx: ParseContext, pos: int, _lateral: Token, call: Any, ordinality: bool | None, alias: ast.Alias | None
+    ctx: ParseContext,
+    pos: int,
+    lateral: Token | None,
+    call: Any,
+    ordinality: bool | None,
+    alias: ast.Alias | None,
 ) -> ast.FromItem:
-    return ast.FunctionRef(call, alias, True, bool(ordinality), pos=pos)
-
-
-def column_type(ctx: ParseContext, pos: int, name: Token, type_: ast.TypeName) -> ast.ColumnType:
-    return ast.ColumnType(name.value, type_, pos=pos)
+    return ast.FunctionRef(call, alias, lateral is not None, bool(ordinality), pos=pos)
 
 
 def record_columns(
@@ -80,45 +80,27 @@ def record_alias(
     return ast.Alias(name.value, pos=pos), columns
 
 
-def table_record(ctx: ParseContext, pos: int, call: Any, alias: tuple[ast.Alias | None, Any]) -> ast.FromItem:
-    return ast.FunctionRef(call, alias[0], definitions=tuple(alias[1]), pos=pos)
-
-
-def table_record_lateral(
-    ctx: ParseContext, pos: int, _lateral: Token, call: Any, alias: tuple[ast.Alias | None, Any]
+def table_record(
+    ctx: ParseContext, pos: int, lateral: Token | None, call: Any, alias: tuple[ast.Alias | None, Any]
 ) -> ast.FromItem:
-    return ast.FunctionRef(call, alias[0], True, definitions=tuple(alias[1]), pos=pos)
+    return ast.FunctionRef(call, alias[0], lateral is not None, definitions=tuple(alias[1]), pos=pos)
 
 
-def table_query(ctx: ParseContext, pos: int, query: ast.Query, alias: ast.Alias | None) -> ast.FromItem:
-    return _subquery(ctx, pos, query, alias, False)
-
-
-def table_query_lateral(
-    ctx: ParseContext, pos: int, _lateral: Token, query: ast.Query, alias: ast.Alias | None
-) -> ast.FromItem:
-    return _subquery(ctx, pos, query, alias, True)
-
-
-def _subquery(
-    ctx: ParseContext, pos: int, query: ast.Query, alias: ast.Alias | None, lateral: bool
+def table_query(
+    ctx: ParseContext, pos: int, lateral: Token | None, query: ast.Query, alias: ast.Alias | None
 ) -> ast.FromItem:
     if alias is None:
         what = "VALUES" if isinstance(query.body, ast.Values) else "subquery"
         example = "VALUES ..." if what == "VALUES" else "SELECT ..."
         hint = f"For example, FROM ({example}) [AS] foo."
         raise sql_error("42601", f"{what} in FROM must have an alias", hint=hint, position=pos)
-    return ast.SubqueryRef(query, alias, lateral, pos=pos)
+    return ast.SubqueryRef(query, alias, lateral is not None, pos=pos)
 
 
 def table_join(ctx: ParseContext, pos: int, join: ast.Join, alias: ast.Alias | None) -> ast.FromItem:
     if alias is None:
         return join
     return msgspec.structs.replace(join, alias=alias)
-
-
-def join_cross(ctx: ParseContext, pos: int, left: ast.FromItem, right: ast.FromItem) -> ast.Join:
-    return ast.Join("CROSS", left, right, pos=pos)
 
 
 def join_qualified(
@@ -134,28 +116,8 @@ def join_qualified(
     return ast.Join(kind, left, right, condition, pos=pos)
 
 
-def join_natural(ctx: ParseContext, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem) -> ast.Join:
-    return ast.Join(kind, left, right, natural=True, pos=pos)
-
-
 def join_inner(ctx: ParseContext, pos: int) -> str:
     return "INNER"
-
-
-def join_left(ctx: ParseContext, pos: int) -> str:
-    return "LEFT"
-
-
-def join_right(ctx: ParseContext, pos: int) -> str:
-    return "RIGHT"
-
-
-def join_full(ctx: ParseContext, pos: int) -> str:
-    return "FULL"
-
-
-def join_on(ctx: ParseContext, pos: int, condition: ast.Expr) -> ast.Expr:
-    return condition
 
 
 def join_using(ctx: ParseContext, pos: int, columns: list[str], alias: str | None) -> Using:

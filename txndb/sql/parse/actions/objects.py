@@ -8,21 +8,34 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, unsupported
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.tokens import Token
 
+create_enum = NodeBuilder(ast.CreateEnum, "name labels", labels=())
+rename_enum_value = NodeBuilder(ast.AlterEnum, "name old value")
+create_schema = NodeBuilder(ast.CreateSchema, "if_not_exists name role")
+create_schema_of = NodeBuilder(ast.CreateSchema, "if_not_exists role", name=None)
+refresh = NodeBuilder(ast.Refresh, "concurrently name with_data")
+rename_object = NodeBuilder(ast.Rename, "kind if_exists name new")
+move_object = NodeBuilder(ast.Rename, "kind if_exists name new", schema=True)
+own_object = NodeBuilder(ast.Owner, "kind if_exists name role")
+rename_sequence = NodeBuilder(ast.Rename, "if_exists name new", kind="SEQUENCE")
+move_sequence = NodeBuilder(ast.Rename, "if_exists name new", kind="SEQUENCE", schema=True)
+own_sequence = NodeBuilder(ast.Owner, "if_exists name role", kind="SEQUENCE")
+rename_type = NodeBuilder(ast.Rename, "name new", kind="TYPE")
+move_type = NodeBuilder(ast.Rename, "name new", kind="TYPE", schema=True)
+own_type = NodeBuilder(ast.Owner, "name role", kind="TYPE")
+move_table = NodeBuilder(ast.Rename, "if_exists name new", kind="TABLE", schema=True)
+own_table = NodeBuilder(ast.Owner, "if_exists name role", kind="TABLE")
+comment = NodeBuilder(ast.Comment, "kind name text")
+truncate = NodeBuilder(ast.Truncate, "tables restart_identity cascade")
+create_statistics = NodeBuilder(CreateStatistics, "if_not_exists name kinds exprs table", kinds=())
+drop_statistics = NodeBuilder(ChangeStatistics, "if_exists names _cascade", verb="DROP")
 
-def create_enum(ctx: ParseContext, pos: int, name: ast.Name, labels: list[str] | None) -> ast.CreateEnum:
-    return ast.CreateEnum(name, tuple(labels or ()), pos=pos)
 
-
-def enum_before(ctx: ParseContext, pos: int, label: str) -> tuple[str, bool]:
-    return label, True
-
-
-def enum_after(ctx: ParseContext, pos: int, label: str) -> tuple[str, bool]:
-    return label, False
+def enum_place(ctx: ParseContext, pos: int, side: Token, label: str) -> tuple[str, bool]:
+    return label, side.kind == "BEFORE"
 
 
 def add_enum_value(
@@ -35,10 +48,6 @@ def add_enum_value(
 ) -> ast.AlterEnum:
     neighbor, before = place or (None, False)
     return ast.AlterEnum(name, label, None, neighbor, before, bool(if_not_exists), pos=pos)
-
-
-def rename_enum_value(ctx: ParseContext, pos: int, name: ast.Name, old: str, new: str) -> ast.AlterEnum:
-    return ast.AlterEnum(name, new, old, pos=pos)
 
 
 def extension_option(ctx: ParseContext, pos: int, word: Token, value: str = "") -> tuple[str, str, int]:
@@ -68,22 +77,6 @@ def move_extension(ctx: ParseContext, pos: int, name: Token, schema: Token) -> a
 
 def update_extension(ctx: ParseContext, pos: int, name: Token, version: str | None) -> ast.UpdateExtension:
     return ast.UpdateExtension(ast.Name((name.value,)), version, pos=pos)
-
-
-def create_schema(
-    ctx: ParseContext, pos: int, if_not_exists: bool | None, name: Token, role: str | None
-) -> ast.CreateSchema:
-    return ast.CreateSchema(name.value, bool(if_not_exists), role, pos=pos)
-
-
-def create_schema_of(ctx: ParseContext, pos: int, if_not_exists: bool | None, role: str) -> ast.CreateSchema:
-    return ast.CreateSchema(None, bool(if_not_exists), role, pos=pos)
-
-
-def refresh(
-    ctx: ParseContext, pos: int, concurrently: bool | None, name: ast.Name, with_data: bool | None
-) -> ast.Refresh:
-    return ast.Refresh(name, with_data is not False, bool(concurrently), pos=pos)
 
 
 def create_sequence(
@@ -133,40 +126,16 @@ def sequence_type(ctx: ParseContext, pos: int, type_: ast.TypeName) -> dict[str,
     return {"type": type_, "pos": pos}
 
 
-def sequence_increment(ctx: ParseContext, pos: int, value: int) -> dict[str, Any]:
-    return {"increment": value, "pos": pos}
+def sequence_number(ctx: ParseContext, pos: int, word: Token, value: int) -> dict[str, Any]:
+    return {word.value.replace("value", "_value"): value, "pos": pos}
 
 
-def sequence_min(ctx: ParseContext, pos: int, value: int) -> dict[str, Any]:
-    return {"min_value": value, "pos": pos}
+def sequence_no_bound(ctx: ParseContext, pos: int, word: Token) -> dict[str, Any]:
+    return {"no_min_value" if word.kind == "MINVALUE" else "no_max_value": True, "pos": pos}
 
 
-def sequence_no_min(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"no_min_value": True, "pos": pos}
-
-
-def sequence_max(ctx: ParseContext, pos: int, value: int) -> dict[str, Any]:
-    return {"max_value": value, "pos": pos}
-
-
-def sequence_no_max(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"no_max_value": True, "pos": pos}
-
-
-def sequence_start(ctx: ParseContext, pos: int, value: int) -> dict[str, Any]:
-    return {"start": value, "pos": pos}
-
-
-def sequence_cache(ctx: ParseContext, pos: int, value: int) -> dict[str, Any]:
-    return {"cache": value, "pos": pos}
-
-
-def sequence_cycle(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"cycle": True, "pos": pos}
-
-
-def sequence_no_cycle(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"cycle": False, "pos": pos}
+def sequence_cycle(ctx: ParseContext, pos: int, no: Token | None) -> dict[str, Any]:
+    return {"cycle": no is None, "pos": pos}
 
 
 def sequence_owner(ctx: ParseContext, pos: int, parts: list[str]) -> dict[str, Any]:
@@ -177,78 +146,8 @@ def sequence_restart(ctx: ParseContext, pos: int, value: int | None) -> dict[str
     return {"restart": "START" if value is None else value, "pos": pos}
 
 
-def materialized_view(ctx: ParseContext, pos: int, _view: Token) -> str:
-    return "MATERIALIZED VIEW"
-
-
-def object_kind(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
-def comment_kind(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
-def rename_object(
-    ctx: ParseContext, pos: int, kind: Any, if_exists: bool | None, name: ast.Name, new: Token
-) -> ast.Rename:
-    return ast.Rename(kind, name, new.value, False, bool(if_exists), pos=pos)
-
-
-def move_object(
-    ctx: ParseContext, pos: int, kind: Any, if_exists: bool | None, name: ast.Name, schema: Token
-) -> ast.Rename:
-    return ast.Rename(kind, name, schema.value, True, bool(if_exists), pos=pos)
-
-
-def own_object(
-    ctx: ParseContext, pos: int, kind: str, if_exists: bool | None, name: ast.Name, role: str
-) -> ast.Owner:
-    return ast.Owner(kind, name, role, bool(if_exists), pos=pos)
-
-
-def rename_sequence(
-    ctx: ParseContext, pos: int, if_exists: bool | None, name: ast.Name, new: Token
-) -> ast.Rename:
-    return rename_object(ctx, pos, "SEQUENCE", if_exists, name, new)
-
-
-def move_sequence(
-    ctx: ParseContext, pos: int, if_exists: bool | None, name: ast.Name, new: Token
-) -> ast.Rename:
-    return move_object(ctx, pos, "SEQUENCE", if_exists, name, new)
-
-
-def own_sequence(ctx: ParseContext, pos: int, if_exists: bool | None, name: ast.Name, role: str) -> ast.Owner:
-    return own_object(ctx, pos, "SEQUENCE", if_exists, name, role)
-
-
-def rename_type(ctx: ParseContext, pos: int, name: ast.Name, new: Token) -> ast.Rename:
-    return rename_object(ctx, pos, "TYPE", None, name, new)
-
-
-def move_type(ctx: ParseContext, pos: int, name: ast.Name, new: Token) -> ast.Rename:
-    return move_object(ctx, pos, "TYPE", None, name, new)
-
-
 def own_database(ctx: ParseContext, pos: int, name: str, role: str) -> ast.Owner:
     return own_object(ctx, pos, "DATABASE", None, ast.Name((name,), pos=pos), role)
-
-
-def own_type(ctx: ParseContext, pos: int, name: ast.Name, role: str) -> ast.Owner:
-    return own_object(ctx, pos, "TYPE", None, name, role)
-
-
-def move_table(ctx: ParseContext, pos: int, if_exists: bool | None, name: ast.Name, new: Token) -> ast.Rename:
-    return move_object(ctx, pos, "TABLE", if_exists, name, new)
-
-
-def own_table(ctx: ParseContext, pos: int, if_exists: bool | None, name: ast.Name, role: str) -> ast.Owner:
-    return own_object(ctx, pos, "TABLE", if_exists, name, role)
-
-
-def comment(ctx: ParseContext, pos: int, kind: str, name: ast.Name, text: str | None) -> ast.Comment:
-    return ast.Comment(kind, name, text, pos=pos)
 
 
 def comment_constraint(
@@ -276,34 +175,12 @@ def drop(
     return ast.Drop(kind, tuple(names), bool(if_exists), bool(cascade), bool(concurrently), pos=pos)
 
 
-def drop_kind(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
-def truncate(
-    ctx: ParseContext, pos: int, tables: list[ast.Name], restart: bool | None, cascade: bool | None
-) -> ast.Truncate:
-    return ast.Truncate(tuple(tables), bool(restart), bool(cascade), pos=pos)
-
-
 def schema_with(
     ctx: ParseContext, pos: int, schema: ast.CreateSchema, elements: list[ast.Statement]
 ) -> ast.Statement:
     if schema.if_not_exists:
         unsupported("CREATE SCHEMA IF NOT EXISTS with contents is", elements[0].pos)
     return msgspec.structs.replace(schema, elements=tuple(elements))
-
-
-def create_statistics(
-    ctx: ParseContext,
-    pos: int,
-    if_not_exists: bool | None,
-    name: ast.Name,
-    kinds: list[str] | None,
-    exprs: list[ast.Expr],
-    table: ast.Name,
-) -> ast.Statement:
-    return CreateStatistics(name, table, tuple(kinds or ()), tuple(exprs), bool(if_not_exists), pos=pos)
 
 
 def statistics_change(ctx: ParseContext, pos: int, verb: Token, value: str | int) -> tuple[str, str | int]:
@@ -318,9 +195,3 @@ def alter_statistics(
 
 def comment_statistics(ctx: ParseContext, pos: int, name: ast.Name, text: str | None) -> ast.Statement:
     return ChangeStatistics((name,), "COMMENT", text or "", pos=pos)
-
-
-def drop_statistics(
-    ctx: ParseContext, pos: int, if_exists: bool | None, names: list[ast.Name], _cascade: bool | None
-) -> ast.Statement:
-    return ChangeStatistics(tuple(names), "DROP", "", bool(if_exists), pos=pos)

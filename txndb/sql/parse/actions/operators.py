@@ -64,10 +64,6 @@ def prefix_operator(ctx: ParseContext, pos: int, op: Infix) -> Prefix:
     return Prefix(op.op, precedence.OPERATOR, pos)
 
 
-def any_operator(ctx: ParseContext, pos: int, op: Token) -> Token:
-    return op
-
-
 def operator_name(ctx: ParseContext, pos: int, op: Token) -> Infix:
     return Infix(op.value, precedence.OPERATOR, pos)
 
@@ -84,113 +80,45 @@ def infix(ctx: ParseContext, pos: int, op: Infix | Token) -> Infix:
     return op if isinstance(op, Infix) else precedence.infix(op.kind, pos)
 
 
-def infix_token(ctx: ParseContext, pos: int, op: Token) -> Infix:
-    return precedence.infix(op.value, pos)
-
-
 def infix_operator(ctx: ParseContext, pos: int, op: Infix) -> Infix:
     return op._replace(pos=pos)
 
 
-def infix_not(ctx: ParseContext, pos: int, _not: Token, op: Token) -> Infix:
-    return precedence.infix(f"NOT {op.kind}", pos)
-
-
-def infix_symmetric(ctx: ParseContext, pos: int, _between: Token) -> Infix:
-    return precedence.infix("BETWEEN SYMMETRIC", pos)
-
-
-def infix_asymmetric(ctx: ParseContext, pos: int, _between: Token) -> Infix:
-    return precedence.infix("BETWEEN", pos)
-
-
-def infix_not_symmetric(ctx: ParseContext, pos: int, _not: Token, _between: Token) -> Infix:
-    return precedence.infix("NOT BETWEEN SYMMETRIC", pos)
-
-
-def infix_not_asymmetric(ctx: ParseContext, pos: int, _not: Token, _between: Token) -> Infix:
-    return precedence.infix("NOT BETWEEN", pos)
-
-
-def infix_is_distinct(ctx: ParseContext, pos: int, _is: Token) -> Infix:
-    return precedence.infix("IS DISTINCT FROM", pos)
-
-
-def infix_is_not_distinct(ctx: ParseContext, pos: int, _is: Token) -> Infix:
-    return precedence.infix("IS NOT DISTINCT FROM", pos)
-
-
-def infix_at_time_zone(ctx: ParseContext, pos: int, _at: Token) -> Infix:
-    return precedence.infix("AT TIME ZONE", pos)
-
-
-def infix_similar(ctx: ParseContext, pos: int, _similar: Token) -> Infix:
-    return precedence.infix("SIMILAR TO", pos)
-
-
-def infix_not_similar(ctx: ParseContext, pos: int, _not: Token, _similar: Token) -> Infix:
-    return precedence.infix("NOT SIMILAR TO", pos)
+def infix_words(ctx: ParseContext, pos: int, *words: Token) -> Infix:
+    return precedence.infix(" ".join(word.value.upper() for word in words), pos)
 
 
 def suffix_cast(ctx: ParseContext, pos: int, _op: Token, type_: ast.TypeName) -> Postfix:
     return Postfix(precedence.CAST, pos, lambda arg: ast.Cast(arg, type_, pos=pos))
 
 
-def is_test(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
-def suffix_is(ctx: ParseContext, pos: int, _is: Token, test: Any) -> Postfix:
-    return Postfix(precedence.IS, pos, lambda arg: ast.IsTest(arg, test, False, pos=pos))
-
-
-def suffix_is_not(ctx: ParseContext, pos: int, _is: Token, _not: Token, test: Any) -> Postfix:
-    return Postfix(precedence.IS, pos, lambda arg: ast.IsTest(arg, test, True, pos=pos))
+def suffix_is(ctx: ParseContext, pos: int, negated: Token | None, test: Any) -> Postfix:
+    return Postfix(precedence.IS, pos, lambda arg: ast.IsTest(arg, test, negated is not None, pos=pos))
 
 
 def suffix_isnull(ctx: ParseContext, pos: int, word: Token) -> Postfix:
-    return suffix_is(ctx, pos, word, "NULL")
+    return suffix_is(ctx, pos, word if word.kind == "NOTNULL" else None, "NULL")
 
 
-def suffix_notnull(ctx: ParseContext, pos: int, word: Token) -> Postfix:
-    return suffix_is_not(ctx, pos, word, word, "NULL")
-
-
-def suffix_collate(ctx: ParseContext, pos: int, _word: Token, collation: ast.Name) -> Postfix:
+def suffix_collate(ctx: ParseContext, pos: int, collation: ast.Name) -> Postfix:
     return Postfix(precedence.COLLATE, pos, lambda arg: ast.Collate(arg, collation, pos=pos))
 
 
 def suffix_in(
-    ctx: ParseContext, pos: int, _in: Token, operand: ast.Query | list[ast.Expr], negated: bool = False
+    ctx: ParseContext, pos: int, not_: Token | None, operand: ast.Query | list[ast.Expr]
 ) -> Postfix:
+    negated = not_ is not None
     if isinstance(operand, ast.Query):
-        query = operand
-        return Postfix(precedence.LIKE, pos, lambda arg: ast.InSubquery(arg, query, negated, pos=pos))
-    items = tuple(operand)
-    return Postfix(precedence.LIKE, pos, lambda arg: ast.InList(arg, items, negated, pos=pos))
-
-
-def suffix_not_in(
-    ctx: ParseContext, pos: int, _not: Token, word: Token, operand: ast.Query | list[ast.Expr]
-) -> Postfix:
-    return suffix_in(ctx, pos, word, operand, True)
+        return Postfix(precedence.LIKE, pos, lambda arg: ast.InSubquery(arg, operand, negated, pos=pos))
+    return Postfix(precedence.LIKE, pos, lambda arg: ast.InList(arg, tuple(operand), negated, pos=pos))
 
 
 def quantifier(ctx: ParseContext, pos: int, word: Token) -> str:
     return "ALL" if word.kind == "ALL" else "ANY"
 
 
-def suffix_any_query(ctx: ParseContext, pos: int, op: Infix, quantifier: Any, query: ast.Query) -> Postfix:
+def suffix_any(ctx: ParseContext, pos: int, op: Infix, quantifier: Any, operand: Any) -> Postfix:
+    node = ast.QuantifiedSubquery if isinstance(operand, ast.Query) else ast.QuantifiedArray
     return Postfix(
-        op.level,
-        pos,
-        lambda arg: ast.QuantifiedSubquery(op.op, quantifier, arg, query, schema=op.schema, pos=pos),
-    )
-
-
-def suffix_any_array(ctx: ParseContext, pos: int, op: Infix, quantifier: Any, array: ast.Expr) -> Postfix:
-    return Postfix(
-        op.level,
-        pos,
-        lambda arg: ast.QuantifiedArray(op.op, quantifier, arg, array, schema=op.schema, pos=pos),
+        op.level, pos, lambda arg: node(op.op, quantifier, arg, operand, schema=op.schema, pos=pos)
     )

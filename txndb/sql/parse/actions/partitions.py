@@ -8,10 +8,16 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, unsupported
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import TableOption, column_def, create_table
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.tokens import Token
+
+values_default = NodeBuilder(ForValues, strategy="")
+values_list = NodeBuilder(ForValues, "values", strategy="list")
+values_range = NodeBuilder(ForValues, "values upper", strategy="range")
+attach = NodeBuilder(ast.Attach, "name bound")
+detach = NodeBuilder(ast.Detach, "name _concurrently")
 
 
 def only(ctx: ParseContext, pos: int, name: ast.Name) -> ast.Name:
@@ -56,18 +62,6 @@ def option_partition(
     return TableOption([], partition_by=PartitionBy(strategy, tuple(elements), pos=pos))
 
 
-def values_default(ctx: ParseContext, pos: int) -> ForValues:
-    return ForValues("", pos=pos)
-
-
-def values_list(ctx: ParseContext, pos: int, values: list[ast.Expr]) -> ForValues:
-    return ForValues("list", tuple(values), pos=pos)
-
-
-def values_range(ctx: ParseContext, pos: int, lower: list[ast.Expr], upper: list[ast.Expr]) -> ForValues:
-    return ForValues("range", tuple(lower), tuple(upper), pos=pos)
-
-
 def hash_option(ctx: ParseContext, pos: int, name: str, number: Token) -> tuple[str, int]:
     if int(number.value) >= 2**31:
         raise ctx.fail(number.start + 1)
@@ -79,14 +73,6 @@ def values_hash(ctx: ParseContext, pos: int, options: list[tuple[str, int]]) -> 
         raise sql_error("42601", "a hash partition needs one MODULUS and one REMAINDER", position=pos)
     said = dict(options)
     return ForValues("hash", (), (), said["modulus"], said["remainder"], pos=pos)
-
-
-def attach(ctx: ParseContext, pos: int, name: ast.Name, bound: ForValues | None) -> ast.AlterAction:
-    return ast.Attach(name, bound, pos=pos)
-
-
-def detach(ctx: ParseContext, pos: int, name: ast.Name, _concurrently: bool | None) -> ast.AlterAction:
-    return ast.Detach(name, pos=pos)
 
 
 def inherit(ctx: ParseContext, pos: int, no: Token | None, name: ast.Name) -> ast.AlterAction:

@@ -9,11 +9,26 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.typenames import plain_type, type_interval_fields, type_interval_precision
 from txndb.sql.parse.tokens import Token
 
 NUMERIC_EXPONENT_MAX: Final = 131_071
+
+
+qualified_star = NodeBuilder(ast.Star, "qualifier _star")
+row = NodeBuilder(ast.RowExpr, "items", items=())
+scalar_subquery = NodeBuilder(ast.ScalarSubquery, "query")
+exists = NodeBuilder(ast.Exists, "query")
+array_subquery = NodeBuilder(ast.ArraySubquery, "query")
+array_empty = NodeBuilder(ast.ArrayExpr, items=())
+array_items = NodeBuilder(ast.ArrayExpr, "items")
+default = NodeBuilder(ast.Default)
+subscript = NodeBuilder(ast.Subscript, "base index")
+array_slice = NodeBuilder(ast.Slice, "base lower upper")
+field_select = NodeBuilder(ast.FieldSelect, "base field")
+field_star = NodeBuilder(ast.FieldSelect, "base _star", field="*")
+case = NodeBuilder(ast.Case, "operand whens otherwise")
 
 
 def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
@@ -51,10 +66,6 @@ def column(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Expr:
     return ast.ColumnRef(tuple(parts), pos=pos)
 
 
-def qualified_star(ctx: ParseContext, pos: int, parts: list[str], _star: Token) -> ast.Expr:
-    return ast.Star(tuple(parts), pos=pos)
-
-
 def parens(ctx: ParseContext, pos: int, inner: ast.Expr) -> ast.Expr:
     return replace(inner, enclosed=True) if isinstance(inner, ast.Subscript | ast.Slice) else inner
 
@@ -63,69 +74,18 @@ def row_implicit(ctx: ParseContext, pos: int, first: ast.Expr, rest: list[ast.Ex
     return ast.RowExpr((first, *rest), pos=pos)
 
 
-def row(ctx: ParseContext, pos: int, items: list[ast.Expr] | None) -> ast.Expr:
-    return ast.RowExpr(tuple(items or ()), pos=pos)
-
-
-def scalar_subquery(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
-    return ast.ScalarSubquery(query, pos=pos)
-
-
-def exists(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
-    return ast.Exists(query, pos=pos)
-
-
-def array_subquery(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
-    return ast.ArraySubquery(query, pos=pos)
-
-
 def array(ctx: ParseContext, pos: int, body: ast.ArrayExpr) -> ast.Expr:
     return ast.ArrayExpr(body.items, pos=pos)
-
-
-def array_empty(ctx: ParseContext, pos: int) -> ast.ArrayExpr:
-    return ast.ArrayExpr((), pos=pos)
-
-
-def array_items(ctx: ParseContext, pos: int, items: list[ast.Expr]) -> ast.ArrayExpr:
-    return ast.ArrayExpr(tuple(items), pos=pos)
 
 
 def cast(ctx: ParseContext, pos: int, arg: ast.Expr, type_: ast.TypeName) -> ast.Expr:
     return ast.Cast(arg, type_, pos=pos)
 
 
-def default(ctx: ParseContext, pos: int) -> ast.Expr:
-    return ast.Default(pos=pos)
-
-
-def subscript(ctx: ParseContext, pos: int, base: ast.Expr, index: ast.Expr) -> ast.Expr:
-    return ast.Subscript(base, index, pos=pos)
-
-
-def array_slice(
-    ctx: ParseContext, pos: int, base: ast.Expr, lower: ast.Expr | None, upper: ast.Expr | None
+def literal_named(
+    ctx: ParseContext, pos: int, parts: list[str], modifiers: list[ast.Expr] | None, text: Token
 ) -> ast.Expr:
-    return ast.Slice(base, lower, upper, pos=pos)
-
-
-def field_select(ctx: ParseContext, pos: int, base: ast.Expr, field: Token) -> ast.Expr:
-    return ast.FieldSelect(base, field.value, pos=pos)
-
-
-def field_star(ctx: ParseContext, pos: int, base: ast.Expr, _star: Token) -> ast.Expr:
-    return ast.FieldSelect(base, "*", pos=pos)
-
-
-def literal_named(ctx: ParseContext, pos: int, parts: list[str], text: Token) -> ast.Expr:
-    type_ = plain_type(ctx, pos, parts, quoted=ctx.sql[pos - 1] == '"')
-    return literal_builtin(ctx, pos, type_, text)
-
-
-def literal_modified(
-    ctx: ParseContext, pos: int, parts: list[str], modifiers: list[ast.Expr], text: Token
-) -> ast.Expr:
-    type_ = plain_type(ctx, pos, parts, modifiers, quoted=ctx.sql[pos - 1] == '"')
+    type_ = plain_type(ctx, pos, parts, modifiers or (), quoted=ctx.sql[pos - 1] == '"')
     return literal_builtin(ctx, pos, type_, text)
 
 
@@ -142,12 +102,6 @@ def literal_interval(
 
 def literal_interval_precision(ctx: ParseContext, pos: int, precision: Token, text: Token) -> ast.Expr:
     return literal_builtin(ctx, pos, type_interval_precision(ctx, pos, precision), text)
-
-
-def case(
-    ctx: ParseContext, pos: int, operand: ast.Expr | None, whens: list[ast.When], otherwise: ast.Expr | None
-) -> ast.Expr:
-    return ast.Case(operand, tuple(whens), otherwise, pos=pos)
 
 
 def when(ctx: ParseContext, pos: int, condition: ast.Expr, result: ast.Expr) -> ast.When:

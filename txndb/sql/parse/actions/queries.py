@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.tokens import Token
 
 
@@ -24,12 +25,15 @@ class Tail(NamedTuple):
 Row = list[ast.Expr]
 
 
+common_table = NodeBuilder(ast.CommonTable, "name columns materialized query search cycle", columns=())
+into = NodeBuilder(ast.Into, "persistence name")
+group_rollup = NodeBuilder(ast.GroupingSet, "items", kind="ROLLUP")
+group_cube = NodeBuilder(ast.GroupingSet, "items", kind="CUBE")
+group_sets = NodeBuilder(ast.GroupingSet, "items", kind="SETS")
+
+
 def query_plain(ctx: ParseContext, pos: int, body: ast.QueryBody) -> ast.Query:
     return ast.Query(body, pos=pos)
-
-
-def query_with(ctx: ParseContext, pos: int, with_: list[ast.CommonTable], body: ast.QueryBody) -> ast.Query:
-    return query_with_tail(ctx, pos, with_, body, [])
 
 
 def query_tail(ctx: ParseContext, pos: int, body: ast.QueryBody, tails: list[Tail]) -> ast.Query:
@@ -37,7 +41,11 @@ def query_tail(ctx: ParseContext, pos: int, body: ast.QueryBody, tails: list[Tai
 
 
 def query_with_tail(
-    ctx: ParseContext, pos: int, with_: list[ast.CommonTable] | None, body: ast.QueryBody, tails: list[Tail]
+    ctx: ParseContext,
+    pos: int,
+    with_: list[ast.CommonTable] | None,
+    body: ast.QueryBody,
+    tails: Sequence[Tail] = (),
 ) -> ast.Query:
     order_by: tuple[ast.SortKey, ...] = ()
     limit: ast.Expr | None = None
@@ -64,18 +72,6 @@ def query_with_tail(
         raise sql_error("42601", "WITH TIES cannot be specified without ORDER BY clause")
     ctes = tuple(with_ or ())
     return ast.Query(body, ctes, order_by, limit, offset, with_ties, tuple(locking), pos=pos)
-
-
-def set_distinct(ctx: ParseContext, pos: int) -> bool:
-    return False
-
-
-def set_all(ctx: ParseContext, pos: int) -> bool:
-    return True
-
-
-def union_op(ctx: ParseContext, pos: int, word: Token) -> Token:
-    return word
 
 
 def intersect(
@@ -108,21 +104,6 @@ def with_clause(
     if recursive is not None:
         tables = [msgspec.structs.replace(table, recursive=True) for table in tables]
     return tables
-
-
-def common_table(
-    ctx: ParseContext,
-    pos: int,
-    name: Token,
-    columns: list[str] | None,
-    materialized: bool | None,
-    query: Any,
-    search: ast.Search | None,
-    cycle: ast.Cycle | None,
-) -> ast.CommonTable:
-    return ast.CommonTable(
-        name.value, tuple(columns or ()), query, materialized, False, search, cycle, pos=pos
-    )
 
 
 def search_clause(ctx: ParseContext, pos: int, order: Token, by: list[str], column: str) -> ast.Search:
@@ -166,38 +147,6 @@ def tail_lock(ctx: ParseContext, pos: int, strength: Any, of: list[ast.Name] | N
     return Tail("LOCK", pos, ast.Locking(strength, tuple(of or ()), wait or "BLOCK", pos=pos))
 
 
-def row_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def first_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def lock_update(ctx: ParseContext, pos: int) -> str:
-    return "UPDATE"
-
-
-def lock_no_key_update(ctx: ParseContext, pos: int) -> str:
-    return "NO KEY UPDATE"
-
-
-def lock_share(ctx: ParseContext, pos: int) -> str:
-    return "SHARE"
-
-
-def lock_key_share(ctx: ParseContext, pos: int) -> str:
-    return "KEY SHARE"
-
-
-def lock_nowait(ctx: ParseContext, pos: int) -> str:
-    return "NOWAIT"
-
-
-def lock_skip(ctx: ParseContext, pos: int) -> str:
-    return "SKIP LOCKED"
-
-
 def sort_key(ctx: ParseContext, pos: int, expr: ast.Expr, descending: bool | None, nulls: Any) -> ast.SortKey:
     return ast.SortKey(expr, bool(descending), nulls, pos=pos)
 
@@ -206,14 +155,6 @@ def sort_using(ctx: ParseContext, pos: int, op: Token) -> bool:
     if op.value not in ("<", ">"):
         raise sql_error("42809", f"operator {op.value} is not a valid ordering operator", position=pos)
     return op.value == ">"
-
-
-def nulls_first(ctx: ParseContext, pos: int) -> str:
-    return "FIRST"
-
-
-def nulls_last(ctx: ParseContext, pos: int) -> str:
-    return "LAST"
 
 
 def select(
@@ -244,18 +185,6 @@ def select(
     )
 
 
-def into(ctx: ParseContext, pos: int, persistence: Any, name: ast.Name) -> ast.Into:
-    return ast.Into(name, persistence or "PERMANENT", pos=pos)
-
-
-def distinct_plain(ctx: ParseContext, pos: int) -> Row:
-    return []
-
-
-def distinct_on(ctx: ParseContext, pos: int, keys: Row) -> Row:
-    return keys
-
-
 def target_plain(ctx: ParseContext, pos: int, expr: ast.Expr) -> ast.Target:
     return ast.Target(expr, pos=pos)
 
@@ -268,24 +197,8 @@ def target_star(ctx: ParseContext, pos: int) -> ast.Target:
     return ast.Target(ast.Star(pos=pos), pos=pos)
 
 
-def group_by(ctx: ParseContext, pos: int, items: Row) -> Row:
-    return items
-
-
 def group_by_distinct(ctx: ParseContext, pos: int, items: Row) -> Row:
     return [ast.GroupingSet("DISTINCT", (), pos=pos), *items]
-
-
-def group_rollup(ctx: ParseContext, pos: int, items: Row) -> ast.Expr:
-    return ast.GroupingSet("ROLLUP", tuple(items), pos=pos)
-
-
-def group_cube(ctx: ParseContext, pos: int, items: Row) -> ast.Expr:
-    return ast.GroupingSet("CUBE", tuple(items), pos=pos)
-
-
-def group_sets(ctx: ParseContext, pos: int, items: Row) -> ast.Expr:
-    return ast.GroupingSet("SETS", tuple(items), pos=pos)
 
 
 def group_nothing(ctx: ParseContext, pos: int) -> ast.Expr:

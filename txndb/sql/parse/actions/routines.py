@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.routinetree import (
     AlterRoutine,
     Body,
@@ -36,8 +36,16 @@ class _Returns(NamedTuple):
     columns: tuple[Formal, ...] = ()
 
 
-def word_kind(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
+formal_unnamed = NodeBuilder(Formal, "type", name="")
+formal_mode_first = NodeBuilder(Formal, "mode name type", name="")
+formal_name_first = NodeBuilder(Formal, "name mode type")
+routine_valued = NodeBuilder(RoutineOption, "name value", value="")
+routine_strict = NodeBuilder(RoutineOption, name="strict", value=True)
+routine_called = NodeBuilder(RoutineOption, name="strict", value=False)
+signature = NodeBuilder(Signature, "name formals")
+drop_routine = NodeBuilder(DropRoutine, "kind if_exists signatures cascade")
+call_procedure = NodeBuilder(CallProcedure, "call")
+aggregate_option = NodeBuilder(RoutineOption, "name value")
 
 
 def create_routine(
@@ -71,18 +79,6 @@ def formals(ctx: ParseContext, pos: int, formals: list[Formal] | None) -> tuple[
 
 def formal_default(ctx: ParseContext, pos: int, formal: Formal, default: ast.Expr) -> Formal:
     return replace(formal, default=default)
-
-
-def formal_unnamed(ctx: ParseContext, pos: int, type_: _Type) -> Formal:
-    return Formal("", type_, pos=pos)
-
-
-def formal_mode_first(ctx: ParseContext, pos: int, mode: str, name: Token | None, type_: _Type) -> Formal:
-    return Formal(name.value if name else "", type_, mode, pos=pos)
-
-
-def formal_name_first(ctx: ParseContext, pos: int, name: Token, mode: str | None, type_: _Type) -> Formal:
-    return Formal(name.value, type_, mode or "i", pos=pos)
 
 
 def formal_mode(ctx: ParseContext, pos: int, *words: Token) -> str:
@@ -122,20 +118,8 @@ def atomic_body(ctx: ParseContext, pos: int, text: Token) -> Body:
     return Body(body, "ATOMIC", pos=text.start + 1)
 
 
-def routine_valued(ctx: ParseContext, pos: int, word: Token, value: str | None) -> RoutineOption:
-    return RoutineOption(word.value, value or "", pos=pos)
-
-
 def routine_volatility(ctx: ParseContext, pos: int, word: Token) -> RoutineOption:
     return RoutineOption("volatility", word.value[0], pos=pos)
-
-
-def routine_strict(ctx: ParseContext, pos: int) -> RoutineOption:
-    return RoutineOption("strict", True, pos=pos)
-
-
-def routine_called(ctx: ParseContext, pos: int) -> RoutineOption:
-    return RoutineOption("strict", False, pos=pos)
 
 
 def routine_leakproof(ctx: ParseContext, pos: int, negated: Token | None) -> RoutineOption:
@@ -156,10 +140,6 @@ def routine_set_current(ctx: ParseContext, pos: int, name: str) -> RoutineOption
 
 def routine_reset(ctx: ParseContext, pos: int, name: str = "") -> RoutineOption:
     return RoutineOption("set", (name, ()), pos=pos)
-
-
-def signature(ctx: ParseContext, pos: int, name: ast.Name, formals: tuple[Formal, ...] | None) -> Signature:
-    return Signature(name, formals, pos=pos)
 
 
 def alter_routine(
@@ -189,21 +169,6 @@ def comment_routine(
     return alter_routine(ctx, pos, kind, which, [RoutineOption("comment", text or "")])
 
 
-def drop_routine(
-    ctx: ParseContext,
-    pos: int,
-    kind: str,
-    if_exists: bool | None,
-    which: list[Signature],
-    cascade: bool | None,
-) -> DropRoutine:
-    return DropRoutine(kind, tuple(which), bool(if_exists), bool(cascade), pos=pos)
-
-
-def call_procedure(ctx: ParseContext, pos: int, call: ast.FunctionCall) -> CallProcedure:
-    return CallProcedure(call, pos=pos)
-
-
 def do(ctx: ParseContext, pos: int, text: Token, language: str | None) -> Do:
     return Do(_body(ctx, text), language or "plpgsql", pos=pos)
 
@@ -214,10 +179,6 @@ def do_language_first(ctx: ParseContext, pos: int, language: str | None, text: T
 
 def aggregate(ctx: ParseContext, pos: int, name: ast.Name, formals: Sequence[Formal] = ()) -> Signature:
     return Signature(name, tuple(formals), pos=pos)
-
-
-def aggregate_option(ctx: ParseContext, pos: int, name: str, value: Any) -> RoutineOption:
-    return RoutineOption(name, value, pos=pos)
 
 
 def create_aggregate(

@@ -6,42 +6,27 @@ from typing import Any, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, unsupported
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.tokens import Token
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
 
-
-def text_value(ctx: ParseContext, pos: int, token: Token) -> str:
-    return token.value
+reset_parameter = NodeBuilder(ast.ResetParameter, "name")
+reset_time_zone = NodeBuilder(ast.ResetParameter, name="timezone")
+show_parameter = NodeBuilder(ast.ShowParameter, "name")
+show_all = NodeBuilder(ast.ShowParameter, name="all")
+show_time_zone = NodeBuilder(ast.ShowParameter, name="timezone")
+show_isolation = NodeBuilder(ast.ShowParameter, name="transaction_isolation")
+show_authorization = NodeBuilder(ast.ShowParameter, name="session_authorization")
+show_ranges = NodeBuilder(ast.ShowRanges, "kind name details")
+show_backups = NodeBuilder(BackupStatement, "location options", verb="SHOW", options=())
+show_objects = NodeBuilder(ast.ShowObjects, "kind")
+show_columns = NodeBuilder(ast.ShowObjects, "table", kind="COLUMNS")
+show_indexes = NodeBuilder(ast.ShowObjects, "table", kind="INDEXES")
 
 
 def text_signed(ctx: ParseContext, pos: int, sign: Token, digits: Token) -> str:
     return digits.value if sign.kind == "PLUS" else f"-{digits.value}"
-
-
-def text_default(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def text_on(ctx: ParseContext, pos: int) -> str:
-    return "on"
-
-
-def text_true(ctx: ParseContext, pos: int) -> str:
-    return "true"
-
-
-def text_false(ctx: ParseContext, pos: int) -> str:
-    return "false"
-
-
-def text_none(ctx: ParseContext, pos: int) -> str:
-    return "none"
-
-
-def set_to(ctx: ParseContext, pos: int) -> None:
-    return None
 
 
 def parameter(ctx: ParseContext, pos: int, parts: list[str]) -> str:
@@ -76,46 +61,6 @@ def set_schema(ctx: ParseContext, pos: int, local: bool | None, schema: Token) -
     return ast.SetParameter("search_path", (schema.value,), bool(local), pos=pos)
 
 
-def reset_parameter(ctx: ParseContext, pos: int, name: str) -> ast.ResetParameter:
-    return ast.ResetParameter(name, pos=pos)
-
-
-def reset_all(ctx: ParseContext, pos: int) -> ast.ResetParameter:
-    return ast.ResetParameter(None, pos=pos)
-
-
-def reset_time_zone(ctx: ParseContext, pos: int) -> ast.ResetParameter:
-    return ast.ResetParameter("timezone", pos=pos)
-
-
-def show_parameter(ctx: ParseContext, pos: int, name: str) -> ast.ShowParameter:
-    return ast.ShowParameter(name, pos=pos)
-
-
-def show_all(ctx: ParseContext, pos: int) -> ast.ShowParameter:
-    return ast.ShowParameter("all", pos=pos)
-
-
-def show_time_zone(ctx: ParseContext, pos: int) -> ast.ShowParameter:
-    return ast.ShowParameter("timezone", pos=pos)
-
-
-def show_isolation(ctx: ParseContext, pos: int) -> ast.ShowParameter:
-    return ast.ShowParameter("transaction_isolation", pos=pos)
-
-
-def show_authorization(ctx: ParseContext, pos: int) -> ast.ShowParameter:
-    return ast.ShowParameter("session_authorization", pos=pos)
-
-
-def show_ranges_table(ctx: ParseContext, pos: int, name: ast.Name, details: bool | None) -> ast.ShowRanges:
-    return ast.ShowRanges(name, "TABLE", bool(details), pos=pos)
-
-
-def show_ranges_index(ctx: ParseContext, pos: int, name: ast.Name, details: bool | None) -> ast.ShowRanges:
-    return ast.ShowRanges(name, "INDEX", bool(details), pos=pos)
-
-
 def backup(
     ctx: ParseContext, pos: int, target: Any, latest: bool | None, location: str, options: Any
 ) -> BackupStatement:
@@ -136,40 +81,12 @@ def restore(
     return BackupStatement("RESTORE", location, tuple(options or ()), as_of=as_of, pos=pos, **target or {})
 
 
-def show_backups(ctx: ParseContext, pos: int, location: str, options: Any) -> BackupStatement:
-    return BackupStatement("SHOW", location, tuple(options or ()), pos=pos)
-
-
 def backup_target(ctx: ParseContext, pos: int, kind: Token, names: list[ast.Name]) -> dict[str, Any]:
     return {"kind": kind.kind, "names": tuple(names)}
 
 
-def latest(ctx: ParseContext, pos: int) -> bool:
-    return True
-
-
-def backup_text(ctx: ParseContext, pos: int, text: Token) -> str:
-    return str(text.value)
-
-
 def backup_option(ctx: ParseContext, pos: int, name: Token, value: str | None) -> tuple[str, str | None]:
     return name.value, value
-
-
-def show_kind(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
-
-
-def show_objects(ctx: ParseContext, pos: int, kind: Any) -> ast.ShowObjects:
-    return ast.ShowObjects(kind, pos=pos)
-
-
-def show_columns(ctx: ParseContext, pos: int, table: ast.Name) -> ast.ShowObjects:
-    return ast.ShowObjects("COLUMNS", table, pos=pos)
-
-
-def show_indexes(ctx: ParseContext, pos: int, table: ast.Name) -> ast.ShowObjects:
-    return ast.ShowObjects("INDEXES", table, pos=pos)
 
 
 def unsupported_from_current(ctx: ParseContext, pos: int, *_: object) -> NoReturn:

@@ -7,24 +7,15 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, pairs_of
+from txndb.sql.parse import ast, keywords
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
 from txndb.sql.parse.actions.objects import sequence_definition
+from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.partitiontree import PartitionBy
 from txndb.sql.parse.tokens import Token
 
-_LIKE_PARTS: Final = frozenset(
-    (
-        "COMMENTS",
-        "COMPRESSION",
-        "CONSTRAINTS",
-        "DEFAULTS",
-        "GENERATED",
-        "IDENTITY",
-        "INDEXES",
-        "STATISTICS",
-        "STORAGE",
-    )
+_LIKE_PARTS: Final = keywords.words(
+    "COMMENTS COMPRESSION CONSTRAINTS DEFAULTS GENERATED IDENTITY INDEXES STATISTICS STORAGE"
 )
 
 
@@ -66,6 +57,14 @@ _KINDS: Final[dict[type, str]] = {
     ast.PrimaryKey: "PRIMARY KEY",
     ast.ForeignKey: "FOREIGN KEY",
 }
+
+
+not_null = NodeBuilder(ast.NotNull, name=None)
+null_allowed = NodeBuilder(ast.NotNull, name=None, negated=True)
+default_value = NodeBuilder(ast.DefaultValue, "expr", name=None)
+check = NodeBuilder(ast.Check, "_open expr _close no_inherit", name=None)
+table_primary_index = NodeBuilder(ast.PrimaryKey, "using_index", name=None)
+table_unique_index = NodeBuilder(ast.Unique, "using_index", name=None)
 
 
 def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
@@ -206,14 +205,6 @@ def create_table(
     )
 
 
-def unlogged(ctx: ParseContext, pos: int) -> str:
-    return "UNLOGGED"
-
-
-def temp_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
 def temporary(ctx: ParseContext, pos: int, _word: None) -> str:
     return "TEMPORARY"
 
@@ -232,18 +223,6 @@ def option_using(ctx: ParseContext, pos: int, method: Token) -> TableOption:
 
 def option_on_commit(ctx: ParseContext, pos: int, act: str) -> TableOption:
     return TableOption([], on_commit=act, pos=pos)
-
-
-def on_commit_drop(ctx: ParseContext, pos: int) -> str:
-    return "DROP"
-
-
-def on_commit_delete(ctx: ParseContext, pos: int) -> str:
-    return "DELETE ROWS"
-
-
-def on_commit_preserve(ctx: ParseContext, pos: int) -> str:
-    return "PRESERVE ROWS"
 
 
 def option_tablespace(ctx: ParseContext, pos: int, name: Token) -> TableOption:
@@ -277,18 +256,6 @@ def named_constraint(ctx: ParseContext, pos: int, name: Token, constraint: ast.C
     return msgspec.structs.replace(constraint, name=name.value, pos=pos)
 
 
-def not_null(ctx: ParseContext, pos: int) -> ast.Constraint:
-    return ast.NotNull(None, pos=pos)
-
-
-def null_allowed(ctx: ParseContext, pos: int) -> ast.Constraint:
-    return ast.NotNull(None, True, pos=pos)
-
-
-def default_value(ctx: ParseContext, pos: int, expr: ast.Expr) -> ast.Constraint:
-    return ast.DefaultValue(None, expr, pos=pos)
-
-
 def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, options: Any) -> ast.Constraint:
     return ast.Unique(
         None, nulls_distinct=distinct is not False, storage=ast.Storage(pairs_of(options)), pos=pos
@@ -299,21 +266,8 @@ def column_primary(ctx: ParseContext, pos: int, options: Any) -> ast.Constraint:
     return ast.PrimaryKey(None, storage=ast.Storage(pairs_of(options)), pos=pos)
 
 
-def check(
-    ctx: ParseContext, pos: int, _open: Token, expr: ast.Expr, _close: Token, alone: bool | None
-) -> ast.Constraint:
-    return ast.Check(None, expr, no_inherit=bool(alone), pos=pos)
-
-
-def column_references(
-    ctx: ParseContext,
-    pos: int,
-    table: ast.Name,
-    referenced: list[str] | None,
-    match: KeyAction | None,
-    actions: list[Any] | None,
-) -> ast.Constraint:
-    return foreign_key(ctx, pos, [], table, referenced, match, actions)
+def column_references(ctx: ParseContext, pos: int, *references: Any) -> ast.Constraint:
+    return foreign_key(ctx, pos, [], *references)
 
 
 def foreign_key(
@@ -347,40 +301,20 @@ def foreign_key(
     )
 
 
-def match_kind(ctx: ParseContext, pos: int, word: Token) -> KeyAction:
-    return KeyAction(word.kind, (), pos)
+def key_action(ctx: ParseContext, pos: int, *words: Token) -> KeyAction:
+    return KeyAction(key_words(ctx, pos, *words), (), pos)
 
 
 def reference_match(ctx: ParseContext, pos: int, kind: KeyAction) -> KeyAction:
     return kind._replace(pos=pos)
 
 
-def reference_delete(ctx: ParseContext, pos: int, effect: KeyAction) -> tuple[str, KeyAction]:
-    return ("DELETE", effect)
+def reference_action(ctx: ParseContext, pos: int, event: Token, effect: KeyAction) -> tuple[str, KeyAction]:
+    return event.kind, effect._replace(pos=pos)
 
 
-def reference_update(ctx: ParseContext, pos: int, effect: KeyAction) -> tuple[str, KeyAction]:
-    return ("UPDATE", effect._replace(pos=pos))
-
-
-def effect_no_action(ctx: ParseContext, pos: int) -> KeyAction:
-    return KeyAction("NO ACTION", (), pos)
-
-
-def effect_restrict(ctx: ParseContext, pos: int) -> KeyAction:
-    return KeyAction("RESTRICT", (), pos)
-
-
-def effect_cascade(ctx: ParseContext, pos: int) -> KeyAction:
-    return KeyAction("CASCADE", (), pos)
-
-
-def effect_set_null(ctx: ParseContext, pos: int, columns: list[str] | None) -> KeyAction:
-    return KeyAction("SET NULL", tuple(columns or ()), pos)
-
-
-def effect_set_default(ctx: ParseContext, pos: int, columns: list[str] | None) -> KeyAction:
-    return KeyAction("SET DEFAULT", tuple(columns or ()), pos)
+def effect_set(ctx: ParseContext, pos: int, word: Token, columns: list[str] | None) -> KeyAction:
+    return KeyAction(f"SET {word.kind}", tuple(columns or ()), pos)
 
 
 def identity(
@@ -397,40 +331,20 @@ def generated(ctx: ParseContext, pos: int, always: bool, expr: ast.Expr) -> ast.
     return ast.Generated(None, True, expr, pos=pos)
 
 
-def attribute_deferrable(ctx: ParseContext, pos: int) -> Attribute:
-    return Attribute("DEFERRABLE", pos)
+def attribute(ctx: ParseContext, pos: int, *words: Token) -> Attribute:
+    return Attribute(key_words(ctx, pos, *words), pos)
 
 
-def attribute_not_deferrable(ctx: ParseContext, pos: int) -> Attribute:
-    return Attribute("NOT DEFERRABLE", pos)
-
-
-def attribute_deferred(ctx: ParseContext, pos: int) -> Attribute:
-    return Attribute("DEFERRED", pos)
-
-
-def attribute_immediate(ctx: ParseContext, pos: int) -> Attribute:
-    return Attribute("IMMEDIATE", pos)
-
-
-def attribute_not_valid(ctx: ParseContext, pos: int) -> Attribute:
-    return Attribute("NOT VALID", pos)
-
-
-def named_table_constraint(
-    ctx: ParseContext, pos: int, name: Token, constraint: ast.Constraint, attributes: list[Attribute] | None
+def table_constraint(
+    ctx: ParseContext,
+    pos: int,
+    name: Token | None,
+    constraint: ast.Constraint,
+    attributes: list[Attribute] | None,
 ) -> list[ast.Constraint]:
-    return [_with_attributes(named_constraint(ctx, pos, name, constraint), attributes or [])]
-
-
-def plain_table_constraint(
-    ctx: ParseContext, pos: int, constraint: ast.Constraint, attributes: list[Attribute] | None
-) -> list[ast.Constraint]:
+    if name is not None:
+        constraint = named_constraint(ctx, pos, name, constraint)
     return [_with_attributes(constraint, attributes or [])]
-
-
-def like_part(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.kind
 
 
 def like_option(ctx: ParseContext, pos: int, word: Token, part: str) -> tuple[bool, str]:
@@ -463,11 +377,3 @@ def table_unique(
 ) -> ast.Constraint:
     storage = ast.Storage(pairs_of(options), tablespace)
     return ast.Unique(None, tuple(columns), distinct is not False, storage=storage, pos=pos)
-
-
-def table_primary_index(ctx: ParseContext, pos: int, index: Token) -> ast.Constraint:
-    return ast.PrimaryKey(None, (), index.value, pos=pos)
-
-
-def table_unique_index(ctx: ParseContext, pos: int, index: Token) -> ast.Constraint:
-    return ast.Unique(None, (), True, index.value, pos=pos)

@@ -5,8 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.tokens import Token
+
+lock_tables = NodeBuilder(ast.LockTables, "names mode nowait", mode="ACCESS EXCLUSIVE")
+commit = NodeBuilder(ast.Commit, "_verb _word chain")
+rollback = NodeBuilder(ast.Rollback, "_verb _word chain")
+savepoint = NodeBuilder(ast.Savepoint, "name")
+release = NodeBuilder(ast.Release, "name")
+rollback_to = NodeBuilder(ast.RollbackTo, "_verb _word name")
 
 
 def begin(ctx: ParseContext, pos: int, _word: None, modes: list[dict[str, Any]] | None) -> ast.Begin:
@@ -24,52 +31,10 @@ def _modes(ctx: ParseContext, pos: int, modes: list[dict[str, Any]] | None) -> a
     return ast.TransactionModes(**merged, pos=pos)
 
 
-def lock_tables(
-    ctx: ParseContext, pos: int, names: list[ast.Name], mode: str | None, nowait: Token | None
-) -> ast.LockTables:
-    return ast.LockTables(tuple(names), mode or "ACCESS EXCLUSIVE", nowait is not None, pos=pos)
-
-
-def lock_mode(ctx: ParseContext, pos: int, *words: Token) -> str:
-    return " ".join(word.kind for word in words)
-
-
 def sequence_name(ctx: ParseContext, pos: int, word: Token, name: ast.Name) -> dict[str, Any]:
     if word.value != "name":
         raise ctx.fail(word.start + 1)
     return {"name": name, "pos": pos}
-
-
-def transaction_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def commit_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def rollback_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def commit(ctx: ParseContext, pos: int, _verb: None, _word: None, chain: bool | None) -> ast.Commit:
-    return ast.Commit(bool(chain), pos=pos)
-
-
-def rollback(ctx: ParseContext, pos: int, _verb: None, _word: None, chain: bool | None) -> ast.Rollback:
-    return ast.Rollback(bool(chain), pos=pos)
-
-
-def savepoint(ctx: ParseContext, pos: int, name: Token) -> ast.Savepoint:
-    return ast.Savepoint(name.value, pos=pos)
-
-
-def release(ctx: ParseContext, pos: int, name: Token) -> ast.Release:
-    return ast.Release(name.value, pos=pos)
-
-
-def rollback_to(ctx: ParseContext, pos: int, _verb: None, _word: None, name: Token) -> ast.RollbackTo:
-    return ast.RollbackTo(name.value, pos=pos)
 
 
 def set_transaction(ctx: ParseContext, pos: int, modes: list[dict[str, Any]]) -> ast.SetTransaction:
@@ -84,37 +49,13 @@ def mode_isolation(ctx: ParseContext, pos: int, level: str) -> dict[str, Any]:
     return {"isolation": level}
 
 
-def mode_read_only(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"read_only": True}
+def mode_read_only(ctx: ParseContext, pos: int, word: Token) -> dict[str, Any]:
+    return {"read_only": word.kind == "ONLY"}
 
 
-def mode_read_write(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"read_only": False}
-
-
-def mode_deferrable(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"deferrable": True}
-
-
-def mode_not_deferrable(ctx: ParseContext, pos: int) -> dict[str, Any]:
-    return {"deferrable": False}
+def mode_deferrable(ctx: ParseContext, pos: int, negated: Token | None) -> dict[str, Any]:
+    return {"deferrable": negated is None}
 
 
 def mode_as_of(ctx: ParseContext, pos: int, time: ast.Expr) -> dict[str, Any]:
     return {"as_of": time}
-
-
-def isolation_serializable(ctx: ParseContext, pos: int) -> str:
-    return "serializable"
-
-
-def isolation_repeatable(ctx: ParseContext, pos: int) -> str:
-    return "repeatable read"
-
-
-def isolation_committed(ctx: ParseContext, pos: int) -> str:
-    return "read committed"
-
-
-def isolation_uncommitted(ctx: ParseContext, pos: int) -> str:
-    return "read uncommitted"

@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, unsupported
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
 from txndb.sql.parse.routinetree import (
     AlterTrigger,
@@ -19,6 +19,12 @@ from txndb.sql.parse.routinetree import (
 from txndb.sql.parse.tokens import Token
 
 _STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}
+
+
+trigger_when = NodeBuilder(ast.Check, "_open expr _close", name=None)
+drop_trigger = NodeBuilder(DropTrigger, "if_exists name table _cascade")
+rename_trigger = NodeBuilder(AlterTrigger, "name table new")
+comment_trigger = NodeBuilder(AlterTrigger, "name table comment")
 
 
 def trigger_head(
@@ -62,10 +68,6 @@ def transition(ctx: ParseContext, pos: int, side: str, name: str) -> tuple[str, 
     return side, name
 
 
-def trigger_when(ctx: ParseContext, pos: int, _open: Token, condition: ast.Expr, _close: Token) -> ast.Check:
-    return ast.Check(None, condition, pos=pos)
-
-
 def trigger_call(
     ctx: ParseContext, pos: int, _kind: str, name: ast.Name, given: list[str] | None
 ) -> tuple[ast.Name, tuple[str, ...]]:
@@ -96,22 +98,6 @@ def create_trigger(
     if made.constraint and (made.timing != "AFTER" or not for_each_row or transitions):
         raise sql_error("42601", "a constraint trigger fires AFTER and FOR EACH ROW", position=pos)
     return made
-
-
-def drop_trigger(
-    ctx: ParseContext, pos: int, if_exists: bool | None, name: str, table: ast.Name, _cascade: bool | None
-) -> DropTrigger:
-    return DropTrigger(name, table, bool(if_exists), pos=pos)
-
-
-def rename_trigger(ctx: ParseContext, pos: int, name: str, table: ast.Name, new: str) -> AlterTrigger:
-    return AlterTrigger(name, table, new, pos=pos)
-
-
-def comment_trigger(
-    ctx: ParseContext, pos: int, name: str, table: ast.Name, text: str | None
-) -> AlterTrigger:
-    return AlterTrigger(name, table, comment=text or "", pos=pos)
 
 
 def enable_trigger(ctx: ParseContext, pos: int, state: str, name: str | None) -> EnableTrigger:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.words import constant_integer
 from txndb.sql.parse.tokens import Token
 
@@ -30,6 +30,11 @@ INTERVAL_FIELDS: Final = frozenset(
         *("day to minute", "day to second", "hour to minute", "hour to second", "minute to second"),
     )
 )
+
+
+type_double = NodeBuilder(ast.TypeName, parts=("float8",))
+type_varchar = NodeBuilder(ast.TypeName, "_word modifiers", parts=("varchar",))
+type_varbit = NodeBuilder(ast.TypeName, "modifiers", parts=("varbit",))
 
 
 def plain_type(
@@ -63,26 +68,14 @@ def _float(ctx: ParseContext, pos: int, modifiers: Sequence[ast.Expr]) -> ast.Ty
     return ast.TypeName(("float4" if bits <= 24 else "float8",), pos=pos)
 
 
-def type_word(ctx: ParseContext, pos: int, word: Token) -> Token:
-    return word
+def type_simple(ctx: ParseContext, pos: int, word: Token, modifiers: list[ast.Expr] | None) -> ast.TypeName:
+    return plain_type(ctx, pos, (word.value,), modifiers or (), quoted=ctx.sql[word.start] == '"')
 
 
-def type_simple(ctx: ParseContext, pos: int, word: Token) -> ast.TypeName:
-    return plain_type(ctx, pos, (word.value,), quoted=ctx.sql[word.start] == '"')
-
-
-def type_modified(ctx: ParseContext, pos: int, word: Token, modifiers: list[ast.Expr]) -> ast.TypeName:
-    return plain_type(ctx, pos, (word.value,), modifiers, quoted=ctx.sql[word.start] == '"')
-
-
-def type_qualified(ctx: ParseContext, pos: int, word: Token, rest: list[str]) -> ast.TypeName:
-    return ast.TypeName((word.value, *rest), pos=pos)
-
-
-def type_qualified_modified(
-    ctx: ParseContext, pos: int, word: Token, rest: list[str], modifiers: list[ast.Expr]
+def type_qualified(
+    ctx: ParseContext, pos: int, word: Token, rest: list[str], modifiers: list[ast.Expr] | None
 ) -> ast.TypeName:
-    return ast.TypeName((word.value, *rest), tuple(modifiers), pos=pos)
+    return ast.TypeName((word.value, *rest), tuple(modifiers or ()), pos=pos)
 
 
 def type_array(ctx: ParseContext, pos: int, type_: ast.TypeName, bounds: list[None]) -> ast.TypeName:
@@ -93,35 +86,11 @@ def type_array_word(ctx: ParseContext, pos: int, type_: ast.TypeName, bound: Non
     return type_array(ctx, pos, type_, [None])
 
 
-def type_double(ctx: ParseContext, pos: int) -> ast.TypeName:
-    return ast.TypeName(("float8",), pos=pos)
-
-
-def char_word(ctx: ParseContext, pos: int) -> None:
-    return None
-
-
-def type_varchar(ctx: ParseContext, pos: int, _word: None, modifiers: list[ast.Expr] | None) -> ast.TypeName:
-    return ast.TypeName(("varchar",), tuple(modifiers or ()), pos=pos)
-
-
-def type_varbit(ctx: ParseContext, pos: int, modifiers: list[ast.Expr] | None) -> ast.TypeName:
-    return ast.TypeName(("varbit",), tuple(modifiers or ()), pos=pos)
-
-
-def time_word(ctx: ParseContext, pos: int, word: Token) -> str:
-    return word.value
-
-
 def type_time(
     ctx: ParseContext, pos: int, word: str, precision: int | None, zone: bool | None
 ) -> ast.TypeName:
     modifiers = () if precision is None else (ast.Literal("integer", precision, pos=pos),)
     return ast.TypeName((word + "tz" if zone else word,), modifiers, pos=pos)
-
-
-def interval_unit(ctx: ParseContext, pos: int, word: Token) -> Token:
-    return word
 
 
 def interval_one(ctx: ParseContext, pos: int, unit: Token, precision: Token | None = None) -> tuple[str, Any]:

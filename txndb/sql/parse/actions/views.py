@@ -9,9 +9,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import ParseContext, pairs_of
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
 from txndb.sql.parse.routinetree import AlterView
 from txndb.sql.parse.tokens import Token
+
+check_cascaded = NodeBuilder(ast.StorageParameter, name="check_option", value="cascaded")
+check_local = NodeBuilder(ast.StorageParameter, name="check_option", value="local")
 
 
 def view_head(
@@ -43,14 +46,6 @@ def create_view(
 ) -> ast.CreateView:
     made = head(query, pos=pos)
     return made if check is None else replace(made, options=made.options + pairs_of([check]))
-
-
-def check_cascaded(ctx: ParseContext, pos: int) -> ast.StorageParameter:
-    return ast.StorageParameter("check_option", "cascaded", pos=pos)
-
-
-def check_local(ctx: ParseContext, pos: int) -> ast.StorageParameter:
-    return ast.StorageParameter("check_option", "local", pos=pos)
 
 
 def alter_view(

@@ -37,16 +37,20 @@ def pass_one(ctx: ParseContext, pos: int, item: Any) -> Any:
     return item
 
 
-def pass_list(ctx: ParseContext, pos: int, items: list[Any]) -> list[Any]:
-    return items
-
-
 def name(ctx: ParseContext, pos: int, item: Token) -> str:
     return item.value
 
 
-def string_value(ctx: ParseContext, pos: int, item: Token) -> str:
-    return item.value
+def key_words(ctx: ParseContext, pos: int, *words: Token) -> str:
+    return " ".join(word.kind for word in words)
+
+
+def lower_words(ctx: ParseContext, pos: int, *words: Token) -> str:
+    return " ".join(word.value for word in words)
+
+
+def pair(ctx: ParseContext, pos: int, first: Any, second: Any) -> tuple[Any, Any]:
+    return first, second
 
 
 def integer_value(ctx: ParseContext, pos: int, item: Token) -> int:
