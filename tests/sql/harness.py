@@ -13,7 +13,7 @@ from txndb.sql import types
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.store import bootstrap_rows
 from txndb.sql.ddl.legacy import load_resolved
-from txndb.sql.executor.scan_spec import program_compiler
+from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.session.api import Result
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
@@ -32,7 +32,7 @@ class Database:
     """A store with its SQL services; sessions are opened on it."""
 
     def __init__(self) -> None:
-        self.kv = FakeKV(program_compiler())
+        self.kv = FakeKV(ProgramCompiler())
         self.kv.load(bootstrap_rows())
         self.services = SqlServices(
             self.kv,

@@ -23,8 +23,8 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.legacy import load_resolved
+from txndb.sql.executor import scan_spec
 from txndb.sql.executor.memory import Budget
-from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.planning.asof import follower_function
@@ -50,7 +50,7 @@ class SqlNode:
         self._node = node
         self.control = Control(node, placement, follower_reads)
         self._collecting = False
-        self.compile_program: ProgramCompiler = program_compiler()
+        self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
         rand, time = node.env.rand, node.env.time
         virtual = system_schemas()
         self.leases = NodeLeases(node, partial(load_resolved, virtual))

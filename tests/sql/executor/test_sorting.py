@@ -24,9 +24,8 @@ WAYS = [(descending, nulls_first) for descending in (False, True) for nulls_firs
 class Given(Operator):
     """Rows in batches of so many."""
 
-    def __init__(self, rows: Rows, size: int) -> None:
-        self.rows = rows
-        self.size = size
+    rows: Rows
+    size: int
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         for at in range(0, len(self.rows), self.size):

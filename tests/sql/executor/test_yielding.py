@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from tests.sql.harness import Database, run_async
-from txndb.sql.executor.context import PAUSE_ROWS, SORTED_AT_ONCE_MAX
+from txndb.sql.executor.context import PAUSE_ROWS
 
-ROWS = 3 * SORTED_AT_ONCE_MAX
+ROWS = 12 * PAUSE_ROWS
 
 
 async def turns_during(database: Database, sql: str) -> tuple[int, list[tuple[object, ...]]]:

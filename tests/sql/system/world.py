@@ -9,7 +9,7 @@ from txndb.sql import types
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.store import bootstrap_rows
 from txndb.sql.ddl.legacy import load_resolved
-from txndb.sql.executor.scan_spec import program_compiler
+from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.session.api import Result
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
@@ -38,7 +38,7 @@ SAMPLE = (
 
 def make_services() -> SqlServices:
     """A node's services over an empty store."""
-    kv = FakeKV(program_compiler())
+    kv = FakeKV(ProgramCompiler())
     kv.load(bootstrap_rows())
     return SqlServices(
         kv,

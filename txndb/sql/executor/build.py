@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from txndb.errors import InternalError
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import (
@@ -16,7 +15,6 @@ from txndb.sql.executor.codegen import (
     Codegen,
     batch_filter,
     batch_project,
-    batch_value,
     bounded_project,
     may_widen,
     row_condition,
@@ -40,7 +38,7 @@ from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import Order, Sort
 from txndb.sql.executor.operators.values import plain_rows
 from txndb.sql.executor.operators.window import Function, Window
-from txndb.sql.executor.pushdown import Groups, can_aggregate_partially
+from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_reader
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
 from txndb.sql.executor.scan_spec import make_program
@@ -112,14 +110,15 @@ class Builder:
         table = table_codec(self.catalog, node.table)
         if node.search is not None:
             whole = self._read(msgspec.structs.replace(node, search=None))
+            inverted = next(one for one in table.inverted if one.id == node.search.index.id)
             value, test = (
                 row_tuple(self.gen(), (node.search.value,)),
                 batch_filter(self.gen(node), node.filters),
             )
-            return InvertedScan(table, node.search, value, test, node.lock, whole)
+            return InvertedScan(table, inverted, node.search, value, test, node.lock, whole)
         index = table.index_codec(node.index.id)
         lock = node.lock
-        bounds = self.bounds(table, node, self.gen())
+        bounds = self.bounds(table, node)
         if node.point and index.primary:
             keep = batch_filter(self.gen(node), node.filters) if node.filters else None
             return PointScan(table, bounds, keep, lock)
@@ -150,17 +149,17 @@ class Builder:
             used=_used_slots(node),
         )
 
-    def bounds(self, table: TableCodec, node: ph.IndexScan, gen: Codegen) -> BoundsCode:
-        """Compile the bounds of an index scan over the row layout of `gen`."""
+    def bounds(self, table: TableCodec, node: ph.IndexScan, below: ph.Physical | None = None) -> BoundsCode:
+        """Compile the bounds of an index scan, which may read the rows of `below`."""
         index = table.index_codec(node.index.id)
         b = node.bounds
-        values = row_tuple(_fresh(gen), b.equal)
-        list_values = row_tuple(_fresh(gen), b.in_list) if b.in_list is not None else None
+        values = row_tuple(self.gen(below), b.equal)
+        list_values = row_tuple(self.gen(below), b.in_list) if b.in_list is not None else None
         range_values = None
         if b.low is not None or b.high is not None:
             null = Const(BOOL, None)
             flags = (Const(BOOL, b.low is not None), Const(BOOL, b.high is not None))
-            range_values = row_tuple(_fresh(gen), (b.low or null, b.high or null, *flags))
+            range_values = row_tuple(self.gen(below), (b.low or null, b.high or null, *flags))
         return BoundsCode(index, b, values, list_values, range_values)
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
@@ -185,7 +184,7 @@ class Builder:
 
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
         if self.effects.note(expr for row in node.exprs for expr in row) and len(node.exprs) > 1:
-            return ops.OneRowPerBatch(*(ops.Constant(self.constant((row,))) for row in node.exprs))
+            return ops.OneRowPerBatch([ops.Constant(self.constant((row,))) for row in node.exprs])
         return ops.Constant(self.constant(node.exprs))
 
     def constant(self, exprs: Sequence[Sequence[Expr]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
@@ -215,7 +214,9 @@ class Builder:
         call, below = node.calls[0], node.input
         partition = self.group_keys(below, call.partition) if call.partition else None
         peers = self.group_keys(below, [key for key, _, _ in call.order]) if call.order else None
-        return Window(self.build(below), partition, peers, [Function(self, below, c) for c in node.calls])
+        return Window(
+            self.build(below), partition, peers, [Function(partial(self.gen, below), c) for c in node.calls]
+        )
 
     def _sort(self, node: ph.SortRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
@@ -262,14 +263,14 @@ class Builder:
     def _set_op(self, node: ph.SetOperation) -> ops.Operator:
         left, right = self.build(node.left), self.build(node.right)
         if node.op == "UNION" and node.all:
-            return ops.UnionAll(left, right)
+            return ops.UnionAll((left, right))
         columns = {slot: column for column, slot in node.left.layout.items()}
         either = msgspec.structs.replace(
             node.left, nonnull=frozenset()
         )  # the key is also that of the right input's rows
         key = self.group_keys(either, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
         if node.op == "UNION":
-            return Distinct(ops.UnionAll(left, right), key)
+            return Distinct(ops.UnionAll((left, right)), key)
         return SetOperation(node.op, node.all, left, right, key)
 
     def _hash_aggregate(self, node: ph.HashAggregate, below: ops.Operator) -> ops.Operator:
@@ -281,7 +282,10 @@ class Builder:
             exprs, projected = _over_projection(node)
             below, node = _projection(below, self.gen(node.input), exprs), projected
         return aggregate_operator(
-            self, node, below, self.group_keys(node.input, node.keys) if node.keys else None
+            partial(self.gen, node.input),
+            node,
+            below,
+            self.group_keys(node.input, node.keys) if node.keys else None,
         )
 
     def _aggregate(self, node: ph.HashAggregate) -> ops.Operator:
@@ -300,7 +304,8 @@ class Builder:
             groups = Groups(node.keys, node.aggregates)
             program = make_program(below.table, below.index, scan.layout, scan.filters, self.gen(), groups)
             if program is not None:
-                return FinalAggregate(whole, below, program, node)
+                specs = [(a.spec, state_reader(a)) for a in node.aggregates]
+                return FinalAggregate(whole, below, program, len(node.keys), specs)
         return whole
 
     def _apply(self, node: ph.ApplyRows) -> ops.Operator:
@@ -321,7 +326,7 @@ class Builder:
         rows, before = self.build(node.input), self.effects.count
         subplan = self.effects.below(partial(self.build, node.subplan), on_demand=True)
         return Apply(
-            ops.OneRowPerBatch(rows) if self.effects.count > before else rows,
+            ops.OneRowPerBatch([rows]) if self.effects.count > before else rows,
             subplan,
             node.kind,
             outer,
@@ -394,7 +399,7 @@ class Builder:
             self._input(node.left, node.conditions),
             table,
             index,
-            self.bounds(table, inner, self.gen(node.left)),
+            self.bounds(table, inner, node.left),
             kind=node.kind,
             point=inner.point,
             lookup=not inner.covering,
@@ -450,14 +455,6 @@ def _is_one_time_filter(node: ph.FilterRows) -> bool:
     return not any(columns_of(c) or is_volatile(c) for c in node.conditions)
 
 
-def _fresh(gen: Codegen) -> Codegen:
-    return Codegen(gen.layout, gen.param_count, gen.nonnull)
-
-
-def _unknown(_: Builder, node: Any) -> ops.Operator:
-    raise InternalError(f"no operator for {type(node).__name__}")
-
-
 _MAY_STOP_EARLY: dict[type, bool] = {ph.LimitRows: True, ph.SortRows: False, ph.HashAggregate: False}
 """Operators that decide by themselves whether all rows of their input are consumed."""
 _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
@@ -482,7 +479,4 @@ _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.HashJoin: Builder._hash_join,
     ph.LoopJoin: Builder._loop_join,
     ph.LookupJoin: Builder._lookup_join,
-    ph.Physical: _unknown,
 }
-
-__all__ = ["Builder", "batch_value"]

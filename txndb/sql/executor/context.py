@@ -20,9 +20,6 @@ ROWS_HELD_MAX = 5_000_000
 PAUSE_ROWS = 4096
 """An operator yields to the event loop after this many rows, which take a few milliseconds."""
 
-SORTED_AT_ONCE_MAX = 16_384
-"""Sorting this many numbers or strings takes about ten milliseconds."""
-
 
 class RowChanges(NamedTuple):
     """Rows that a statement deleted (`new` is empty), inserted (`old` is empty) or updated (the lists are parallel)."""

@@ -53,7 +53,7 @@ class Effects:
         inside = self.count
         observed = self._on_demand or inside > outside
         built = self.below(build, on_demand=observed)
-        return OneRowPerBatch(built) if row_by_row or (observed and self.count > inside) else built
+        return OneRowPerBatch([built]) if row_by_row or (observed and self.count > inside) else built
 
 
 def with_effects_above(node: Physical) -> Physical:
@@ -84,11 +84,8 @@ async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
 class SharedOnDemand(Operator):
     """A CTE with side effects. Its rows are made as far as its most advanced reader has come."""
 
-    __slots__ = ("input", "number")
-
-    def __init__(self, input_: Operator, number: int) -> None:
-        self.input = input_
-        self.number = number
+    input: Operator
+    number: int
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         made: list[Any] = x.shared.setdefault(self.number, [])

@@ -48,26 +48,6 @@ SHORT_ROWS: Final = 10
 class Executable:
     """A compiled plan."""
 
-    __slots__ = (
-        "calls",
-        "changes",
-        "infos",
-        "inputs",
-        "kind",
-        "locks",
-        "may_be_long",
-        "may_wait",
-        "operator",
-        "outer_count",
-        "output",
-        "param_types",
-        "plan",
-        "read_only",
-        "reads_catalog",
-        "shares_rows",
-        "uses",
-    )
-
     inputs: CacheInputs
     """The planner sets this. The plan is valid in every catalog in which these are unchanged."""
 
@@ -81,7 +61,7 @@ class Executable:
         self.infos: Any = None
         """The session's description of the output, made at first use."""
         self.output: tuple[OutputColumn, ...] | None = plan.output
-        self.param_types: tuple[Any, ...] = plan.param_types
+        self.param_types = plan.param_types
         self.outer_count = plan.outer_count
         self.locks = plan.locks
         self.read_only = plan.kind == "SELECT" and not plan.locks and not plan.may_write

@@ -102,11 +102,8 @@ def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Ite
 class LockAndRecheck(Operator):
     """Locks and rechecks its input at READ COMMITTED. At other levels the reads take the locks, and it does nothing."""
 
-    __slots__ = ("input", "keys_of")
-
-    def __init__(self, input_: Operator, keys_of: KeysOf | None) -> None:
-        self.input = input_
-        self.keys_of = keys_of
+    input: Operator
+    keys_of: KeysOf | None
 
     async def collect(self, x: ExecContext) -> Rows:
         view = x.view.below if type(x.view) is StatementSnapshot else x.view

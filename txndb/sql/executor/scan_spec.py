@@ -226,7 +226,7 @@ def _read_cast(arg: Expr, oid: int, typmod: int) -> Expr:
 
 
 class ProgramCompiler:
-    """Compiles programs. It caches generated code by shape, and bound predicates by program."""
+    """Compiles the programs that a node's ranges receive. It caches code by shape, and predicates by program."""
 
     def __init__(self) -> None:
         self._shapes: dict[bytes, Callable[[Sequence[Any]], Predicate | ScanReducer]] = {}
@@ -293,8 +293,3 @@ def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanRe
     gen.namespace["ctx"] = types.DEFAULT_CONTEXT
     made: Callable[[Sequence[Any]], Predicate] = define("\n".join(lines), gen.namespace, "make")
     return made
-
-
-def program_compiler() -> ProgramCompiler:
-    """The `ProgramCompiler` a node injects into its ranges; one per node."""
-    return ProgramCompiler()

@@ -15,11 +15,9 @@ from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
-from txndb.sql.executor.sequence_cache import BLOCK_NUMBERS, Counter, SequenceCache
+from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT8, OID, REGCLASS
-
-__all__ = ["BLOCK_NUMBERS", "SequenceState", "sequence_functions"]
 
 
 class SequenceState:

@@ -18,7 +18,7 @@ from typing import Any
 
 from txndb.encoding.keys import index_prefix
 from txndb.sql.executor.context import PAUSE_ROWS
-from txndb.sql.executor.scan_spec import program_compiler
+from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import row_writes
 from txndb.txn.api import KeyValue, Lock, ReadView
@@ -36,7 +36,7 @@ class StatementSnapshot:
         self._before: dict[bytes, bytes | None] = {}
         self._own: set[bytes] = set()
         self._order = KeyOrder()
-        self._compile = program_compiler()
+        self._compile = ProgramCompiler()
         self.tables: set[int] = set()
         """The ids of the tables that other statements have written to."""
 

@@ -47,36 +47,6 @@ def _strip(value: str | None) -> str | None:
 class IndexCodec:
     """Keys and entries of one index."""
 
-    __slots__ = (
-        "columns",
-        "decode",
-        "decode_page",
-        "descending",
-        "encode_entry",
-        "end",
-        "entry_values",
-        "forms",
-        "full_key",
-        "full_keys",
-        "id",
-        "index",
-        "keyed",
-        "kinds",
-        "nulls_distinct",
-        "pack",
-        "pads",
-        "pk_slots",
-        "prefix",
-        "primary",
-        "start",
-        "stored",
-        "unique",
-        "unique_key",
-        "unique_keys",
-        "where",
-        "written",
-    )
-
     def __init__(
         self,
         table: TableDesc,
@@ -170,25 +140,6 @@ class IndexCodec:
 
 class TableCodec:
     """Everything needed to read and write a table's rows."""
-
-    __slots__ = (
-        "decode",
-        "decode_page",
-        "derived",
-        "encode",
-        "index_values",
-        "inverted",
-        "key_of",
-        "kinds",
-        "missing",
-        "pads",
-        "primary",
-        "primary_key_of_values",
-        "secondary",
-        "table",
-        "types",
-        "width",
-    )
 
     def __init__(self, table: TableDesc) -> None:
         self.table = table

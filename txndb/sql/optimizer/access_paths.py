@@ -14,7 +14,6 @@ import msgspec
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
-    And,
     Call,
     Col,
     Const,
@@ -24,6 +23,7 @@ from txndb.sql.plan.expr import (
     Param,
     Quantified,
     columns_of,
+    conjuncts,
     is_volatile,
 )
 from txndb.sql.plan.logical import Scan
@@ -40,7 +40,7 @@ SORT_COST = 2.0
 LIMIT_ROWS = 10.0
 ARRAY_ITEMS = 10
 
-_FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+COMMUTED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 Wanted = tuple[tuple[int, bool], ...]
 
@@ -86,7 +86,7 @@ def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
     own = {c.id for c in scan.columns}
     indexed_exprs = scan.expressions
     found: dict[int, list[_Constraint]] = {}
-    for condition in _flatten(scan.filters):
+    for condition in conjuncts(*scan.filters):
         if isinstance(condition, InList):
             column = _as_column(condition.arg, indexed_exprs)
             free = not any(columns_of(i).keys() & own for i in condition.items)
@@ -112,14 +112,6 @@ def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
     return found
 
 
-def _flatten(filters: tuple[Expr, ...]) -> Iterator[Expr]:
-    for condition in filters:
-        if isinstance(condition, And):
-            yield from _flatten(condition.args)
-        else:
-            yield condition
-
-
 def _as_column(expr: Expr, indexed_exprs: tuple[tuple[Col, Expr], ...]) -> Expr:
     """Replace an indexed expression by its hidden column."""
     stripped = strip_widening(expr)
@@ -140,8 +132,8 @@ def _is_implied(scan: Scan, index: IndexDesc, constraints: dict[int, list[_Const
     wanted = next((expr for indexed_exprs, expr in scan.expressions if indexed_exprs.id == column.id), None)
     if wanted is None:
         return False
-    filters = list(_flatten(scan.filters))
-    for part in _flatten((wanted,)):
+    filters = conjuncts(*scan.filters)
+    for part in conjuncts(wanted):
         tested = part.arg if isinstance(part, IsTest) and part.test == "NULL" and part.negated else None
         if part not in filters and not (isinstance(tested, Col) and constraints.get(tested.id)):
             return False
@@ -151,13 +143,13 @@ def _is_implied(scan: Scan, index: IndexDesc, constraints: dict[int, list[_Const
 def _sides(
     condition: Expr, indexed_exprs: tuple[tuple[Col, Expr], ...] = ()
 ) -> Iterator[tuple[Col, str, Expr]]:
-    if not (isinstance(condition, Call) and condition.operator and condition.name in _FLIPPED):
+    if not (isinstance(condition, Call) and condition.operator and condition.name in COMMUTED):
         return
     left, right = (_as_column(a, indexed_exprs) for a in condition.args)
     if isinstance(left, Col):
         yield left, condition.name, right
     if isinstance(right, Col):
-        yield right, _FLIPPED[condition.name], left
+        yield right, COMMUTED[condition.name], left
 
 
 class _Path(msgspec.Struct):
@@ -216,7 +208,7 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
 
 def _operator_forms(filters: tuple[Expr, ...]) -> Iterator[tuple[Expr, str, Expr]]:
     """Yield each binary operator among the filters as (left, operator, right), and also commuted if possible."""
-    for one in _flatten(filters):
+    for one in conjuncts(*filters):
         if isinstance(one, Call) and one.operator and len(one.args) == 2:
             yield one.args[0], one.name, one.args[1]
             if one.name in ("<@", "&&", "@@"):
@@ -225,9 +217,9 @@ def _operator_forms(filters: tuple[Expr, ...]) -> Iterator[tuple[Expr, str, Expr
 
 def _wants_constants(scan: Scan) -> bool:
     """Whether an index might be used if parameters were the constants of its expression or condition."""
-    filters = list(_flatten(scan.filters))
+    filters = conjuncts(*scan.filters)
     sides = [arg for condition in filters for arg in condition.children()]
-    known = [part for _, expr in scan.expressions for part in (expr, *_flatten((expr,)))]
+    known = [part for _, expr in scan.expressions for part in (expr, *conjuncts(expr))]
     return any(
         part != expr and _matches_with_params(part, expr) for part in known for expr in (*filters, *sides)
     )
@@ -291,7 +283,7 @@ def _path(
     covering = primary or _covers(scan, index, ids, needed)
     ordered, reverse = _provided_order(index, ids, len(equal), in_list is not None, wanted)
     scanned = rows
-    if limited and (ordered or not wanted) and len(used) >= len(list(_flatten(scan.filters))):
+    if limited and (ordered or not wanted) and len(used) >= len(conjuncts(*scan.filters)):
         scanned = min(rows, LIMIT_ROWS)
     cost = scanned * (1.0 if covering else LOOKUP_COST)
     if point and primary:
@@ -381,7 +373,7 @@ def _build(scan: Scan, path: _Path) -> IndexScan:
             (ids[p].id, d != path.reverse)
             for p, d in zip(index.columns[count:], index.descending[count:], strict=True)
         )
-    filters = tuple(f for f in _flatten(scan.filters) if not any(f is u for u in path.used))
+    filters = tuple(f for f in conjuncts(*scan.filters) if not any(f is u for u in path.used))
     rows = path.rows * FILTER_SELECTIVITY ** min(len(filters), 2)
     return IndexScan(
         layout=layout,

@@ -71,7 +71,7 @@ def _pull_up_equalities(node: lo.Logical, outer: dict[int, Col], pairs: list[Pai
 def _split(conditions: Sequence[Expr], outer: dict[int, Col], pairs: list[Pair]) -> tuple[Expr, ...] | None:
     """Move correlated equalities to `pairs` and return the other conditions, or None if one of those is correlated."""
     kept: list[Expr] = []
-    for condition in [part for whole in conditions for part in conjuncts(whole)]:
+    for condition in conjuncts(*conditions):
         if not _is_correlated(condition, outer):
             kept.append(condition)
             continue

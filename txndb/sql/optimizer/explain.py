@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, cast
 
 from txndb.sql.parse import ast
@@ -180,8 +180,7 @@ def _describe(node: ph.Physical) -> tuple[str, list[str]]:
             return "Project", [f"Output: {_list(node.exprs)}"]
         case ph.HashAggregate():
             name = "Aggregate" if not node.keys else "Group Aggregate" if node.ordered else "Hash Aggregate"
-            details = [f"Group Key: {_list(node.keys)}"] if node.keys else []
-            return name, [*details, *([f"Output: {_list(node.aggregates)}"] if node.aggregates else [])]
+            return name, _detail("Group Key", node.keys) + _detail("Output", node.aggregates)
         case ph.ClaimedRows():
             return "Lock Rows", sorted({"No Wait" if one.nowait else "Skip Locked" for one in node.targets})
         case ph.WindowRows():
@@ -217,21 +216,20 @@ def _join(node: ph.Physical) -> tuple[str, list[str]]:
         case ph.HashJoin():
             pairs = zip(node.left_keys, node.right_keys, strict=True)
             condition = " AND ".join(f"{expr_text(a)} = {expr_text(b)}" for a, b in pairs)
-            details = [f"Hash Condition: {condition}"]
-            if node.conditions:
-                details.append(f"Filter: {_list(node.conditions)}")
+            details = [f"Hash Condition: {condition}", *_detail("Filter", node.conditions)]
             return f"Hash Join ({node.kind.lower()})", details
         case ph.LookupJoin():
             title, details = _scan(node.inner)
-            return f"Lookup Join ({node.kind.lower()}) using {title}", [
-                *details,
-                *([f"Condition: {_list(node.conditions)}"] if node.conditions else []),
-            ]
-        case ph.LoopJoin():
-            return f"Nested Loop ({node.kind.lower()})", (
-                [f"Condition: {_list(node.conditions)}"] if node.conditions else []
+            return f"Lookup Join ({node.kind.lower()}) using {title}", details + _detail(
+                "Condition", node.conditions
             )
+        case ph.LoopJoin():
+            return f"Nested Loop ({node.kind.lower()})", _detail("Condition", node.conditions)
     return type(node).__name__, []
+
+
+def _detail(label: str, exprs: Sequence[Expr]) -> list[str]:
+    return [f"{label}: {_list(exprs)}"] if exprs else []
 
 
 def _sort_keys(node: ph.SortRows) -> str:
@@ -268,8 +266,7 @@ def _scan(node: ph.IndexScan) -> tuple[str, list[str]]:
     if node.alias != node.table.name:
         where += f" {node.alias}"
     details = [f"Bounds: {' AND '.join(conditions)}"] if conditions else []
-    if node.filters:
-        details.append(f"Filter: {_list(node.filters)}")
+    details += _detail("Filter", node.filters)
     if node.limit:
         details.append(f"Limit: {' + '.join(map(expr_text, node.limit))}")
     if node.lock:

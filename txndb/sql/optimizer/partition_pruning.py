@@ -6,18 +6,16 @@ Every filter is still applied to the rows: a condition that is not understood he
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from txndb.sql.catalog.partition_bounds import PartitionBounds
-from txndb.sql.optimizer.access_paths import strip_widening
+from txndb.sql.optimizer.access_paths import COMMUTED, strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of
 
 Test = Callable[[Sequence[Any]], set[int]]
 """A function from the evaluated `Pruning.values` to the partitions of one table that may have matching rows."""
-
-_COMMUTED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 class Pruning:
@@ -100,12 +98,12 @@ def _any(tests: Sequence[Test | None]) -> Test | None:
 
 def _key_comparisons(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:
     """Yield (operator, value) if the condition can be read as `key operator value`."""
-    if isinstance(condition, Call) and condition.operator and condition.name in _COMMUTED:
+    if isinstance(condition, Call) and condition.operator and condition.name in COMMUTED:
         left, right = condition.args
         if _compares_key(key, left, right, right.type):
             yield condition.name, right
         elif _compares_key(key, right, left, left.type):
-            yield _COMMUTED[condition.name], left
+            yield COMMUTED[condition.name], left
 
 
 def _compares_key(key: Expr, side: Expr, value: Expr, type_: SqlType | None) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import InternalError
 from txndb.sql.binder.calls import has_side_effects
@@ -73,6 +74,16 @@ def slots(columns: Sequence[Col]) -> dict[int, int]:
     return {c.id: i for i, c in enumerate(columns)}
 
 
+def _holding(columns: Sequence[Col]) -> dict[str, Any]:
+    """Return the fields of an operator whose rows hold exactly these columns."""
+    return {"layout": slots(columns), "width": len(columns)}
+
+
+def _above(below: Physical, **changed: Any) -> dict[str, Any]:
+    """Return the fields of an operator over `below`, whose rows have the same properties except those `changed`."""
+    return {name: getattr(below, name) for name in Physical.__struct_fields__} | {"input": below} | changed
+
+
 def choose(node: lo.Logical, want: RequiredProps = NO_PROPS) -> Physical:
     """Choose the physical plan for a logical plan."""
     yield_point(5)
@@ -82,26 +93,18 @@ def choose(node: lo.Logical, want: RequiredProps = NO_PROPS) -> Physical:
                 node, want.order, limited=want.limited
             )
         case lo.VirtualScan():
-            return VirtualRows(
-                layout=slots(node.columns), width=len(node.columns), rows=100.0, table=node.table
-            )
+            return VirtualRows(rows=100.0, table=node.table, **_holding(node.columns))
         case lo.FunctionScan():
             return FunctionRows(
-                layout=slots(node.columns),
-                width=len(node.columns),
                 rows=1000.0,
                 name=node.name,
                 args=node.args,
                 ordinality=node.ordinality,
                 lockstep=node.lockstep,
+                **_holding(node.columns),
             )
         case lo.ValuesRows():
-            return ConstantRows(
-                layout=slots(node.columns),
-                width=len(node.columns),
-                rows=float(len(node.rows)),
-                exprs=node.rows,
-            )
+            return ConstantRows(rows=float(len(node.rows)), exprs=node.rows, **_holding(node.columns))
         case lo.Filter():
             return _filter(choose(node.input, want), node.conditions)
         case lo.Project():
@@ -129,36 +132,23 @@ def _cte_or_lock_rows(node: lo.Logical, want: RequiredProps) -> Physical:
     match node:
         case lo.ClaimRows():
             rows = choose(node.input, RequiredProps(want.order) if _may_skip(node.targets) else want)
-            return ClaimedRows(
-                layout=rows.layout,
-                width=rows.width,
-                nonnull=rows.nonnull,
-                rows=rows.rows,
-                ordering=rows.ordering,
-                fixed=rows.fixed,
-                input=rows,
-                targets=node.targets,
-            )
+            return ClaimedRows(targets=node.targets, **_above(rows))
         case lo.Recursive():
-            base, step = (
-                compact(choose(node.base), node.base.columns),
-                compact(choose(node.step), node.step.columns),
-            )
+            base, step = _compacted(node.base), _compacted(node.step)
             return RecursiveRows(
-                layout=slots(node.columns),
-                width=len(node.columns),
                 rows=10.0 * base.rows,
                 base=base,
                 step=step,
                 number=node.number,
                 all=node.all,
                 types=tuple(c.type for c in node.columns),
+                **_holding(node.columns),
             )
         case lo.WorkingRows():
             columns = node.columns
-            return WorkingTable(layout=slots(columns), width=len(columns), rows=10.0, number=node.number)
+            return WorkingTable(rows=10.0, number=node.number, **_holding(columns))
         case lo.Shared():
-            below = compact(choose(node.input), node.input.columns)
+            below = _compacted(node.input)
             return SharedRows(
                 layout=slots(node.columns),
                 width=below.width,
@@ -172,16 +162,7 @@ def _cte_or_lock_rows(node: lo.Logical, want: RequiredProps) -> Physical:
 def _filter(below: Physical, conditions: tuple[Expr, ...]) -> Physical:
     if not conditions:
         return below
-    return FilterRows(
-        layout=below.layout,
-        width=below.width,
-        nonnull=below.nonnull,
-        rows=max(1.0, below.rows * 0.3),
-        ordering=below.ordering,
-        fixed=below.fixed,
-        input=below,
-        conditions=conditions,
-    )
+    return FilterRows(conditions=conditions, **_above(below, rows=max(1.0, below.rows * 0.3)))
 
 
 def _project(node: lo.Project, want: RequiredProps) -> Physical:
@@ -211,14 +192,13 @@ def _project(node: lo.Project, want: RequiredProps) -> Physical:
             break
         keep += 1
     return ProjectRows(
-        layout=slots(node.columns),
-        width=len(node.columns),
         nonnull=below.nonnull & passed,
         rows=below.rows,
         ordering=below.ordering[:keep],
         fixed=below.fixed & passed,
         input=below,
         exprs=exprs,
+        **_holding(node.columns),
     )
 
 
@@ -254,16 +234,7 @@ def _sort(node: lo.Sort, want: RequiredProps) -> Physical:
             return below
     if wanted is None or not want.limited or not _children_satisfy(below, wanted):
         below = choose(node.input)
-    return SortRows(
-        layout=below.layout,
-        width=below.width,
-        nonnull=below.nonnull,
-        rows=below.rows,
-        ordering=wanted or (),
-        fixed=below.fixed,
-        input=below,
-        items=node.items,
-    )
+    return SortRows(items=node.items, **_above(below, ordering=wanted or ()))
 
 
 def _children_satisfy(below: Physical, wanted: Wanted) -> bool:
@@ -280,24 +251,12 @@ def _limit(node: lo.Limit, want: RequiredProps) -> Physical:
         below = push_limit(below, bounds)
     # Project only the rows that are returned, unless side effects must also happen for those that OFFSET skips.
     if isinstance(below, ProjectRows) and (node.offset is None or not has_side_effects(below.exprs)):
-        return msgspec.structs.replace(
-            below, input=_limit_rows(below.input, node), rows=min(below.rows, 10.0)
-        )
+        return replace(below, input=_limit_rows(below.input, node), rows=min(below.rows, 10.0))
     return _limit_rows(below, node)
 
 
 def _limit_rows(below: Physical, node: lo.Limit) -> Physical:
-    return LimitRows(
-        layout=below.layout,
-        width=below.width,
-        nonnull=below.nonnull,
-        rows=min(below.rows, 10.0),
-        ordering=below.ordering,
-        fixed=below.fixed,
-        input=below,
-        limit=node.limit,
-        offset=node.offset,
-    )
+    return LimitRows(limit=node.limit, offset=node.offset, **_above(below, rows=min(below.rows, 10.0)))
 
 
 def _may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
@@ -309,31 +268,22 @@ def push_limit(node: Physical, bounds: tuple[Expr, ...]) -> Physical:
     """Push a limit, the sum of `bounds`, down into scans and sorts."""
     match node:
         case SortRows() if node.ordering and _children_satisfy(node.input, node.ordering):
-            return msgspec.structs.replace(node, limit=bounds, input=push_limit(node.input, bounds))
+            return replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case AppendRows():
-            return msgspec.structs.replace(node, members=tuple(push_limit(m, bounds) for m in node.members))
+            return replace(node, members=tuple(push_limit(m, bounds) for m in node.members))
         case ClaimedRows() if not _may_skip(node.targets):
-            return msgspec.structs.replace(node, limit=bounds, input=push_limit(node.input, bounds))
+            return replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case IndexScan() | SortRows() | ClaimedRows():
-            return msgspec.structs.replace(node, limit=bounds)
+            return replace(node, limit=bounds)
         case ProjectRows():
-            return msgspec.structs.replace(node, input=push_limit(node.input, bounds))
+            return replace(node, input=push_limit(node.input, bounds))
     return node
 
 
 def _distinct(node: lo.Distinct, want: RequiredProps) -> Physical:
     below = choose(node.input, RequiredProps(want.order))
     keys: tuple[Expr, ...] = node.on or node.columns
-    return DistinctRows(
-        layout=below.layout,
-        width=below.width,
-        nonnull=below.nonnull,
-        rows=max(1.0, below.rows * 0.5),
-        ordering=below.ordering,
-        fixed=below.fixed,
-        input=below,
-        keys=keys,
-    )
+    return DistinctRows(keys=keys, **_above(below, rows=max(1.0, below.rows * 0.5)))
 
 
 def _aggregation(node: lo.Aggregation) -> Physical:
@@ -348,8 +298,6 @@ def _aggregation(node: lo.Aggregation) -> Physical:
         if isinstance(k, Col) and k.id in below.nonnull
     )
     return HashAggregate(
-        layout=slots(node.columns),
-        width=len(node.columns),
         nonnull=nonnull,
         rows=1.0 if not node.keys else max(1.0, below.rows * GROUP_SHARE),
         ordering=below.ordering[: len(wanted)] if ordered else (),
@@ -357,6 +305,7 @@ def _aggregation(node: lo.Aggregation) -> Physical:
         keys=node.keys,
         aggregates=node.aggregates,
         ordered=ordered,
+        **_holding(node.columns),
     )
 
 
@@ -366,14 +315,12 @@ def _window(node: lo.Window) -> Physical:
     below = choose(lo.Sort(node.input.columns, node.input, items) if items else node.input)
     made = node.columns[len(node.input.columns) :]
     return WindowRows(
-        layout=below.layout | {column.id: below.width + i for i, column in enumerate(made)},
-        width=below.width + len(made),
-        nonnull=below.nonnull,
-        rows=below.rows,
-        ordering=below.ordering,
-        fixed=below.fixed,
-        input=below,
         calls=node.calls,
+        **_above(
+            below,
+            layout=below.layout | {column.id: below.width + i for i, column in enumerate(made)},
+            width=below.width + len(made),
+        ),
     )
 
 
@@ -389,36 +336,27 @@ def _is_grouped(below: Physical, wanted: Wanted) -> bool:
 
 
 def _set_op(node: lo.SetOp) -> Physical:
-    left, right = (
-        compact(choose(node.left), node.left.columns),
-        compact(choose(node.right), node.right.columns),
-    )
+    left, right = _compacted(node.left), _compacted(node.right)
     return SetOperation(
-        layout=slots(node.columns),
-        width=len(node.columns),
         rows=left.rows + right.rows,
         op=node.op,
         all=node.all,
         left=left,
         right=right,
         types=tuple(c.type for c in node.columns),
+        **_holding(node.columns),
     )
+
+
+def _compacted(node: lo.Logical) -> Physical:
+    return compact(choose(node), node.columns)
 
 
 def compact(below: Physical, columns: Sequence[Col]) -> Physical:
     """Project the rows to exactly these columns, in order."""
     if below.layout == slots(columns) and below.width == len(columns):
         return below
-    return ProjectRows(
-        layout=slots(columns),
-        width=len(columns),
-        nonnull=below.nonnull,
-        rows=below.rows,
-        ordering=below.ordering,
-        fixed=below.fixed,
-        input=below,
-        exprs=tuple(columns),
-    )
+    return ProjectRows(exprs=tuple(columns), **_above(below, layout=slots(columns), width=len(columns)))
 
 
 def _apply(node: lo.Apply, want: RequiredProps) -> Physical:
@@ -443,13 +381,6 @@ def _apply(node: lo.Apply, want: RequiredProps) -> Physical:
         if node.kind in ("exists", "array", "set"):
             nonnull = nonnull | {made.id}
     return ApplyRows(
-        layout=layout,
-        width=width,
-        nonnull=nonnull,
-        rows=below.rows,
-        ordering=() if node.kind.startswith("lateral") else below.ordering,
-        fixed=below.fixed,
-        input=below,
         subplan=subplan,
         kind=node.kind,
         outer=node.outer,
@@ -457,6 +388,13 @@ def _apply(node: lo.Apply, want: RequiredProps) -> Physical:
         reruns=bool(node.outer) and lo.is_volatile_plan(node.subplan),
         first=node.param if node.first else None,
         keyed=_hashed_subplan(node, subplan) if node.kind in ("exists", "set") and node.outer else None,
+        **_above(
+            below,
+            layout=layout,
+            width=width,
+            nonnull=nonnull,
+            ordering=() if node.kind.startswith("lateral") else below.ordering,
+        ),
     )
 
 
@@ -490,22 +428,16 @@ def _seeks(node: Physical, own: set[int]) -> bool:
 
 def _join(node: lo.Join, want: RequiredProps) -> Physical:
     if node.kind == "RIGHT":
-        swapped = lo.Join(
-            (*node.right.columns, *node.left.columns), "LEFT", node.right, node.left, node.conditions
-        )
-        return _join(swapped, want)
+        return _join(_swapped(node, "LEFT"), want)
     left_ids = {c.id for c in node.left.columns}
     inner_want = want if want.order and all(c in left_ids for c, _ in want.order) else NO_PROPS
     left = choose(node.left, RequiredProps(inner_want.order, False))
     right = choose(node.right)
     pairs, rest = _equalities(node)
     if node.kind in ("INNER", "LEFT"):
-        lookup = _lookup(node, left, right, pairs, rest)
-        if lookup is None and node.kind == "INNER" and not _has_locks(node.left):
-            swapped = lo.Join(
-                (*node.right.columns, *node.left.columns), "INNER", node.right, node.left, node.conditions
-            )
-            lookup = _lookup(swapped, right, left, [(b, a) for a, b in pairs], rest)
+        lookup = _lookup(node, left, right) if pairs else None
+        if lookup is None and pairs and node.kind == "INNER" and not _has_locks(node.left):
+            lookup = _lookup(_swapped(node, "INNER"), right, left)
         if lookup is not None:
             return lookup
     layout, width = _joined_layout(left, right)
@@ -575,11 +507,13 @@ def _equalities(node: lo.Join) -> tuple[list[tuple[Expr, Expr]], list[Expr]]:
     return pairs, rest
 
 
-def _lookup(
-    node: lo.Join, left: Physical, right: Physical, pairs: list[tuple[Expr, Expr]], rest: list[Expr]
-) -> Physical | None:
+def _swapped(node: lo.Join, kind: lo.JoinKind) -> lo.Join:
+    return lo.Join((*node.right.columns, *node.left.columns), kind, node.right, node.left, node.conditions)
+
+
+def _lookup(node: lo.Join, left: Physical, right: Physical) -> Physical | None:
     """Plan a lookup join if the right side is a table with an index on join columns and a full read costs more."""
-    if not isinstance(node.right, lo.Scan) or not pairs:
+    if not isinstance(node.right, lo.Scan):
         return None
     scan = node.right
     if scan.guarded and scan.members is not None and not all(map(is_leakproof, node.conditions)):
@@ -587,18 +521,10 @@ def _lookup(
     if scan.members is not None:
         return _lookup_in_append(node, scan) if left.rows <= APPEND_LOOKUPS_MAX else None
     by_id = {c.id: c for c in scan.columns}
-    extra: list[Call] = []
-    for condition in node.conditions:
-        if isinstance(condition, Call) and condition.name == "=" and condition.operator:
-            for a in condition.args:
-                column = strip_widening(a)
-                if isinstance(column, Col) and column.id in by_id:
-                    extra.append(condition)
-                    break
-    usable = [c for c in extra if _is_pair(c, by_id)]
+    usable = [c for c in node.conditions if _is_pair(c, by_id)]
     if not usable:
         return None
-    probe = msgspec.structs.replace(scan, filters=(*scan.filters, *usable))
+    probe = replace(scan, filters=(*scan.filters, *usable))
     inner = choose_path(probe)
     if inner.bounds.in_list is not None or not any(
         columns_of(e).keys() - by_id.keys() for e in inner.bounds.equal
@@ -609,7 +535,7 @@ def _lookup(
         right.rows, TABLE_ROWS / 4 if isinstance(right, IndexScan) else 0
     ):
         return None
-    inner = msgspec.structs.replace(inner, limit=(), filters=())
+    inner = replace(inner, limit=(), filters=())
     layout, width = _joined_layout(left, inner)
     return LookupJoin(
         layout=layout,
@@ -635,16 +561,16 @@ def _lookup_in_append(node: lo.Join, scan: lo.Scan) -> Physical | None:
     def as_param(expr: Expr) -> Expr | None:
         return Param(expr.type, outer[expr]) if isinstance(expr, Col) and expr in outer else None
 
-    probe = msgspec.structs.replace(
-        scan, filters=(*scan.filters, *(transform(c, as_param) for c in node.conditions))
-    )
+    probe = replace(scan, filters=(*scan.filters, *(transform(c, as_param) for c in node.conditions)))
     if not all(_seeks(member, set(scan.probes)) for member in choose(probe).inputs()):
         return None
     kind: lo.ApplyKind = "lateral" if node.kind == "INNER" else "lateral-left"
     return _apply(lo.Apply(node.columns, node.left, probe, kind, tuple(outer.items())), NO_PROPS)
 
 
-def _is_pair(condition: Call, own: dict[int, Col]) -> bool:
+def _is_pair(condition: Expr, own: dict[int, Col]) -> bool:
+    if not (isinstance(condition, Call) and condition.operator and condition.name == "="):
+        return False
     a, b = (strip_widening(x) for x in condition.args)
     for column, other in ((a, b), (b, a)):
         if isinstance(column, Col) and column.id in own and not (columns_of(other).keys() & own.keys()):

@@ -201,11 +201,9 @@ def _plan_dml(st: BindContext, bound: BoundDml) -> Plan:
     layout = {col.id: c.position for c, col in zip(bound.table.columns, bound.columns, strict=True)}
     root: Root
     if bound.kind == "INSERT":
-        if physical.layout != {c.id: i for i, c in enumerate(columns)} or physical.width != len(columns):
-            physical = compact(physical, columns)
         root = InsertPlan(
             table=bound.table,
-            source=physical,
+            source=compact(physical, columns),
             layout=layout,
             checks=bound.checks,
             generated=bound.generated,
@@ -271,6 +269,3 @@ def _conflict(bound: BoundDml, layout: dict[int, int]) -> ConflictClause | None:
     for column, col in zip(table.columns, conflict.excluded, strict=False):
         both[col.id] = table.next_position + column.position
     return ConflictClause(conflict.arbiters, conflict.update, conflict.assignments, conflict.condition, both)
-
-
-__all__ = ["plan_statement", "rewrite"]

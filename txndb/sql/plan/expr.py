@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.sql import functions
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import SqlType
 
@@ -36,6 +37,26 @@ class Expr(msgspec.Struct, frozen=True):
     def with_children(self, children: tuple[Expr, ...]) -> Expr:
         """The same expression over other arguments."""
         return self
+
+
+class _Unary(Expr, frozen=True):
+    arg: Expr
+
+    def children(self) -> tuple[Expr, ...]:
+        return (self.arg,)
+
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
+        return msgspec.structs.replace(self, arg=children[0])
+
+
+class _Variadic(Expr, frozen=True):
+    args: tuple[Expr, ...]
+
+    def children(self) -> tuple[Expr, ...]:
+        return self.args
+
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
+        return msgspec.structs.replace(self, args=children)
 
 
 class Const(Expr, frozen=True):
@@ -123,54 +144,23 @@ class Call(Expr, frozen=True):
         return hash((self.name, self.args))
 
 
-class And(Expr, frozen=True):
+class And(_Variadic, frozen=True):
     """Conjunction; at least two arguments."""
 
-    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Expr, ...]:
-        return self.args
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return And(self.type, children)
-
-
-class Or(Expr, frozen=True):
+class Or(_Variadic, frozen=True):
     """Disjunction; at least two arguments."""
 
-    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Expr, ...]:
-        return self.args
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return Or(self.type, children)
-
-
-class Not(Expr, frozen=True):
+class Not(_Unary, frozen=True):
     """Negation."""
 
-    arg: Expr
 
-    def children(self) -> tuple[Expr, ...]:
-        return (self.arg,)
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return Not(self.type, children[0])
-
-
-class IsTest(Expr, frozen=True):
+class IsTest(_Unary, frozen=True):
     """`arg IS [NOT] NULL|TRUE|FALSE|UNKNOWN`."""
 
-    arg: Expr
     test: str
     negated: bool
-
-    def children(self) -> tuple[Expr, ...]:
-        return (self.arg,)
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return IsTest(self.type, children[0], self.test, self.negated)
 
 
 class IsDistinct(Expr, frozen=True):
@@ -236,44 +226,26 @@ class Let(Expr, frozen=True):
         return (self.value, self.body)
 
     def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return Let(self.type, *children)
+        return type(self)(self.type, *children)
 
 
 class CheckElements(Let, frozen=True):
     """The array `value`. `body` is evaluated with each element as its `Operand`, only to raise errors."""
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return CheckElements(self.type, *children)
 
 
 class Operand(Expr, frozen=True):
     """The value of the innermost enclosing `Let`."""
 
 
-class Coalesce(Expr, frozen=True):
+class Coalesce(_Variadic, frozen=True):
     """The first argument that is not NULL."""
 
-    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Expr, ...]:
-        return self.args
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return Coalesce(self.type, children)
-
-
-class MinMax(Expr, frozen=True):
+class MinMax(_Variadic, frozen=True):
     """GREATEST or LEAST: NULLs are ignored. `less` compares two values of the type."""
 
-    args: tuple[Expr, ...]
     greatest: bool
     less: Callable[[Any, Any], Any]
-
-    def children(self) -> tuple[Expr, ...]:
-        return self.args
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return msgspec.structs.replace(self, args=children)
 
 
 class Quantified(Expr, frozen=True):
@@ -325,8 +297,7 @@ class Aggregate(Expr, frozen=True):
 
     name: str
     args: tuple[Expr, ...]
-    spec: Any
-    """The `types` package's Aggregate."""
+    spec: functions.Aggregate
     distinct: bool = False
     filter: Expr | None = None
     order_by: tuple[tuple[Expr, bool, bool], ...] = ()
@@ -357,16 +328,8 @@ class Aggregate(Expr, frozen=True):
         return hash((self.name, self.args))
 
 
-class Grouping(Expr, frozen=True):
+class Grouping(_Variadic, frozen=True):
     """GROUPING(…): which of the keys a grouping set lacks; the binder replaces it."""
-
-    args: tuple[Expr, ...]
-
-    def children(self) -> tuple[Expr, ...]:
-        return self.args
-
-    def with_children(self, children: tuple[Expr, ...]) -> Expr:
-        return Grouping(self.type, children)
 
 
 class Frame(msgspec.Struct, frozen=True):
@@ -529,13 +492,13 @@ class ExprIndex:
         return is_new
 
 
-def conjuncts(expr: Expr | None) -> list[Expr]:
-    """The parts of a conjunction."""
-    if expr is None:
-        return []
-    if isinstance(expr, And):
-        return [part for arg in expr.args for part in conjuncts(arg)]
-    return [expr]
+def conjuncts(*exprs: Expr | None) -> list[Expr]:
+    """Return the parts of the conjunction of these expressions."""
+    parts: list[Expr] = []
+    for expr in exprs:
+        if expr is not None:
+            parts += conjuncts(*expr.args) if isinstance(expr, And) else [expr]
+    return parts
 
 
 class SubqueryFailure(msgspec.Struct, frozen=True):

@@ -5,8 +5,8 @@ Every operator states its output columns in order. A column keeps its id from wh
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Literal, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -33,6 +33,25 @@ class Logical(msgspec.Struct, frozen=True, eq=False):
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         """The same operator over other inputs (with the same columns)."""
         return self
+
+
+class _Unary(Logical, frozen=True, eq=False):
+    """An operator with one input and columns of its own."""
+
+    input: Logical
+
+    def inputs(self) -> tuple[Logical, ...]:
+        return (self.input,)
+
+    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
+        return msgspec.structs.replace(self, input=inputs[0])
+
+
+class _Passing(_Unary, frozen=True, eq=False):
+    """An operator that has the columns of its one input."""
+
+    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
+        return msgspec.structs.replace(self, columns=inputs[0].columns, input=inputs[0])
 
 
 class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
@@ -92,43 +111,21 @@ class ValuesRows(Logical, frozen=True, eq=False):
     rows: tuple[tuple[Expr, ...], ...]
 
 
-class Filter(Logical, frozen=True, eq=False):
+class Filter(_Passing, frozen=True, eq=False):
     """Rows for which every condition is true."""
 
-    input: Logical
     conditions: tuple[Expr, ...]
 
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
 
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Filter(inputs[0].columns, inputs[0], self.conditions)
-
-
-class Barrier(Logical, frozen=True, eq=False):
+class Barrier(_Passing, frozen=True, eq=False):
     """A security barrier above the rows that policies or a view let a role see. No condition that could leak a row
     moves below it. `rules.push_filters` removes it once the conditions are placed."""
 
-    input: Logical
 
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
-
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Barrier(inputs[0].columns, inputs[0])
-
-
-class Project(Logical, frozen=True, eq=False):
+class Project(_Unary, frozen=True, eq=False):
     """One output column per expression."""
 
-    input: Logical
     exprs: tuple[Expr, ...]
-
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
-
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Project(self.columns, inputs[0], self.exprs)
 
 
 class Join(Logical, frozen=True, eq=False):
@@ -147,28 +144,17 @@ class Join(Logical, frozen=True, eq=False):
         return Join((*left.columns, *right.columns), self.kind, left, right, self.conditions)
 
 
-class Aggregation(Logical, frozen=True, eq=False):
+class Aggregation(_Unary, frozen=True, eq=False):
     """Groups by `keys`; the columns are the keys', then the aggregates'. Without keys: exactly one row."""
 
-    input: Logical
     keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
 
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
 
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Aggregation(self.columns, inputs[0], self.keys, self.aggregates)
-
-
-class Window(Logical, frozen=True, eq=False):
+class Window(_Unary, frozen=True, eq=False):
     """The input's columns and those of window functions, all over the same partitions in the same order."""
 
-    input: Logical
     calls: tuple[WindowCall, ...]
-
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         made = self.columns[len(self.input.columns) :]
@@ -183,44 +169,23 @@ class SortItem(msgspec.Struct, frozen=True):
     nulls_first: bool = False
 
 
-class Sort(Logical, frozen=True, eq=False):
+class Sort(_Passing, frozen=True, eq=False):
     """Stable sort."""
 
-    input: Logical
     items: tuple[SortItem, ...]
 
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
 
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Sort(inputs[0].columns, inputs[0], self.items)
-
-
-class Limit(Logical, frozen=True, eq=False):
+class Limit(_Passing, frozen=True, eq=False):
     """Skip `offset` rows, then return at most `limit`. Either may be None."""
 
-    input: Logical
     limit: Expr | None
     offset: Expr | None
 
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
 
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Limit(inputs[0].columns, inputs[0], self.limit, self.offset)
-
-
-class Distinct(Logical, frozen=True, eq=False):
+class Distinct(_Passing, frozen=True, eq=False):
     """The first row of each combination of `on` (all columns when it is empty)."""
 
-    input: Logical
     on: tuple[Expr, ...] = ()
-
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
-
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Distinct(inputs[0].columns, inputs[0], self.on)
 
 
 class SetOp(Logical, frozen=True, eq=False):
@@ -275,17 +240,10 @@ class Apply(Logical, frozen=True, eq=False):
         )
 
 
-class Shared(Logical, frozen=True, eq=False):
+class Shared(_Unary, frozen=True, eq=False):
     """A volatile CTE. The references with the same `number` share its rows, which the first one to run computes."""
 
-    input: Logical
     number: int
-
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
-
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return Shared(self.columns, inputs[0], self.number)
 
 
 class LockTarget(NamedTuple):
@@ -297,17 +255,10 @@ class LockTarget(NamedTuple):
     nowait: bool
 
 
-class ClaimRows(Logical, frozen=True, eq=False):
+class ClaimRows(_Passing, frozen=True, eq=False):
     """The input's rows that no other transaction has locked. They are locked one after another as they are needed."""
 
-    input: Logical
     targets: tuple[LockTarget, ...]
-
-    def inputs(self) -> tuple[Logical, ...]:
-        return (self.input,)
-
-    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return ClaimRows(inputs[0].columns, inputs[0], self.targets)
 
 
 class Recursive(Logical, frozen=True, eq=False):
@@ -365,7 +316,7 @@ def _holds_volatile(part: object) -> bool:
     return isinstance(part, Expr) and is_volatile(part)
 
 
-def transform_up(plan: Logical, fn: Any) -> Logical:
+def transform_up(plan: Logical, fn: Callable[[Logical], Logical]) -> Logical:
     """Rebuild bottom-up; `fn(operator)` returns its replacement (or itself)."""
     yield_point()
     inputs = plan.inputs()
@@ -373,5 +324,4 @@ def transform_up(plan: Logical, fn: Any) -> Logical:
         rebuilt = tuple(transform_up(child, fn) for child in inputs)
         if any(new is not old for new, old in zip(rebuilt, inputs, strict=True)):
             plan = plan.with_inputs(rebuilt)
-    result: Logical = fn(plan)
-    return result
+    return fn(plan)

@@ -12,8 +12,10 @@ import msgspec
 
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
 from txndb.sql.plan.logical import ApplyKind, JoinKind, LockTarget, PartitionLevel, SortItem
+from txndb.sql.types.core import SqlType
 from txndb.txn.api import Lock
 
 
@@ -33,6 +35,21 @@ class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     def inputs(self) -> tuple[Physical, ...]:
         """The operators below."""
         return ()
+
+
+class _Unary(Physical, frozen=True, eq=False, kw_only=True):
+    input: Physical
+
+    def inputs(self) -> tuple[Physical, ...]:
+        return (self.input,)
+
+
+class _Binary(Physical, frozen=True, eq=False, kw_only=True):
+    left: Physical
+    right: Physical
+
+    def inputs(self) -> tuple[Physical, ...]:
+        return (self.left, self.right)
 
 
 class Bounds(msgspec.Struct, frozen=True):
@@ -124,39 +141,26 @@ class ConstantRows(Physical, frozen=True, eq=False, kw_only=True):
     exprs: tuple[tuple[Expr, ...], ...]
 
 
-class FilterRows(Physical, frozen=True, eq=False, kw_only=True):
+class FilterRows(_Unary, frozen=True, eq=False, kw_only=True):
     """The rows that satisfy all conditions."""
 
-    input: Physical
     conditions: tuple[Expr, ...]
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class ProjectRows(Physical, frozen=True, eq=False, kw_only=True):
+class ProjectRows(_Unary, frozen=True, eq=False, kw_only=True):
     """New rows, one slot per expression."""
 
-    input: Physical
     exprs: tuple[Expr, ...]
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class HashJoin(Physical, frozen=True, eq=False, kw_only=True):
+class HashJoin(_Binary, frozen=True, eq=False, kw_only=True):
     """The right input is hashed on its keys, the left one probes. Rows: left slots, then right slots."""
 
     kind: JoinKind
-    left: Physical
-    right: Physical
     left_keys: tuple[Expr, ...]
     right_keys: tuple[Expr, ...]
     conditions: tuple[Expr, ...]
     """The join conditions other than the key equalities."""
-
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.left, self.right)
 
 
 class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
@@ -172,83 +176,53 @@ class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
         return (self.left, self.inner)
 
 
-class LoopJoin(Physical, frozen=True, eq=False, kw_only=True):
+class LoopJoin(_Binary, frozen=True, eq=False, kw_only=True):
     """A nested-loop join, which pairs every left row with every right row."""
 
     kind: JoinKind
-    left: Physical
-    right: Physical
     conditions: tuple[Expr, ...]
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.left, self.right)
 
-
-class HashAggregate(Physical, frozen=True, eq=False, kw_only=True):
+class HashAggregate(_Unary, frozen=True, eq=False, kw_only=True):
     """Groups by hash; `ordered` when the input is sorted by the keys, so that groups are finished as they end."""
 
-    input: Physical
     keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
     ordered: bool = False
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class WindowRows(Physical, frozen=True, eq=False, kw_only=True):
+class WindowRows(_Unary, frozen=True, eq=False, kw_only=True):
     """Window functions over input that is sorted by partition and order. Their values are appended to each row."""
 
-    input: Physical
     calls: tuple[WindowCall, ...]
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class SortRows(Physical, frozen=True, eq=False, kw_only=True):
+class SortRows(_Unary, frozen=True, eq=False, kw_only=True):
     """A stable sort. If `limit` is not empty, its sum is the number of rows needed."""
 
-    input: Physical
     items: tuple[SortItem, ...]
     limit: tuple[Expr, ...] = ()
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class LimitRows(Physical, frozen=True, eq=False, kw_only=True):
+class LimitRows(_Unary, frozen=True, eq=False, kw_only=True):
     """Skips `offset` rows, then passes `limit`."""
 
-    input: Physical
     limit: Expr | None
     offset: Expr | None
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class DistinctRows(Physical, frozen=True, eq=False, kw_only=True):
+class DistinctRows(_Unary, frozen=True, eq=False, kw_only=True):
     """First row of each combination of `keys`."""
 
-    input: Physical
     keys: tuple[Expr, ...]
 
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
-
-class SetOperation(Physical, frozen=True, eq=False, kw_only=True):
+class SetOperation(_Binary, frozen=True, eq=False, kw_only=True):
     """UNION, INTERSECT, EXCEPT over compact rows."""
 
     op: str
     all: bool
-    left: Physical
-    right: Physical
-    types: tuple[Any, ...] = ()
-
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.left, self.right)
+    types: tuple[SqlType, ...] = ()
 
 
 class HashedSubPlan(msgspec.Struct, frozen=True, eq=False):
@@ -279,15 +253,11 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
         return (self.input, self.subplan)
 
 
-class ClaimedRows(Physical, frozen=True, eq=False, kw_only=True):
+class ClaimedRows(_Unary, frozen=True, eq=False, kw_only=True):
     """See `logical.ClaimRows`. If `limit` is not empty, its sum is the number of rows needed."""
 
-    input: Physical
     targets: tuple[LockTarget, ...]
     limit: tuple[Expr, ...] = ()
-
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
 
 class RecursiveRows(Physical, frozen=True, eq=False, kw_only=True):
@@ -297,7 +267,7 @@ class RecursiveRows(Physical, frozen=True, eq=False, kw_only=True):
     step: Physical
     number: int
     all: bool
-    types: tuple[Any, ...] = ()
+    types: tuple[SqlType, ...] = ()
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.base, self.step)
@@ -309,21 +279,17 @@ class WorkingTable(Physical, frozen=True, eq=False, kw_only=True):
     number: int
 
 
-class SharedRows(Physical, frozen=True, eq=False, kw_only=True):
+class SharedRows(_Unary, frozen=True, eq=False, kw_only=True):
     """A common table's rows, made once; see `logical.Shared`."""
 
-    input: Physical
     number: int
-
-    def inputs(self) -> tuple[Physical, ...]:
-        return (self.input,)
 
 
 class OutputColumn(msgspec.Struct, frozen=True):
     """A column of a statement's result. `table_id` and `position` (from 1) when it is a table's column."""
 
     name: str
-    type: Any
+    type: SqlType
     table_id: int = 0
     position: int = 0
     domain_id: int = 0
@@ -422,12 +388,12 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """The result columns, or None if no rows are returned."""
     slots: tuple[int, ...] = ()
     """Where the output columns are in the root's rows."""
-    param_types: tuple[Any, ...] = ()
+    param_types: tuple[SqlType, ...] = ()
     outer_count: int = 0
     kind: str = "SELECT"
     locks: bool = False
     """Whether the statement locks rows, and so is not read-only."""
-    as_of: Any = None
+    as_of: ast.Expr | None = None
     calls: bool = False
     """See `BindContext.calls`. If it is set, DML runs row by row."""
     may_write: bool = False

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, Protocol
+from operator import itemgetter
+from typing import Any, Final
 
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
@@ -13,38 +14,17 @@ from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import SpanScan, program_results
 from txndb.sql.executor.operators.sort import Reversed
-from txndb.sql.executor.pushdown import read_groups, state_reader
+from txndb.sql.executor.pushdown import read_groups
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
 from txndb.sql.types import group_key, sort_key
 
 
-class AggregateCompiler(Protocol):
-    """The part of the builder that compiles aggregates."""
-
-    def gen(self, node: ph.Physical | None = None) -> Codegen:
-        """Return a code generator for the rows of `node`."""
-
-
 class _Spec:
     """A compiled aggregate call, with its DISTINCT, FILTER and ORDER BY."""
 
-    __slots__ = (
-        "args",
-        "counts",
-        "distinct_key",
-        "final",
-        "init",
-        "keep",
-        "keeps_values",
-        "many",
-        "order",
-        "step",
-        "strict",
-    )
-
-    def __init__(self, builder: AggregateCompiler, below: ph.Physical, node: Aggregate) -> None:
+    def __init__(self, new_gen: Callable[[], Codegen], node: Aggregate) -> None:
         spec = node.spec
         self.init: Callable[[], Any] = spec.init
         self.step: Callable[..., Any] = spec.step
@@ -53,13 +33,13 @@ class _Spec:
         self.many = len(node.args)
         self.args: Batch | None = None
         if node.args:
-            gen = builder.gen(below)
+            gen = new_gen()
             items = ", ".join(gen.value(a) for a in node.args)
             body = f"({items})" if self.many > 1 else items
             self.args = gen.function("rows, p, ctx", f"[{body} for r in rows]")
         self.keep: Batch | None = None
         if node.filter is not None:
-            gen = builder.gen(below)
+            gen = new_gen()
             self.keep = gen.function("rows, p, ctx", f"[bool({gen.truth(node.filter)}) for r in rows]")
         self.distinct_key: Callable[[Any], Any] | None = None
         if node.distinct:
@@ -71,7 +51,7 @@ class _Spec:
             given = [item[0] for item in order]
             order = (*order, *((a, False, False) for a in node.args if a not in given))
         if order:
-            self.order = _order_keys(builder, below, order)
+            self.order = _order_keys(new_gen(), order)
         self.counts = node.name == "count" and not node.args
         self.keeps_values = node.distinct or bool(order) or node.name in ("array_agg", "string_agg", GATHER)
         """Whether a group grows with its rows."""
@@ -129,7 +109,7 @@ class _Spec:
     def result(self, cell: list[Any]) -> Any:
         """The aggregate's value for a finished group."""
         if cell[2]:
-            cell[2].sort(key=_first)
+            cell[2].sort(key=itemgetter(0))
             self._steps(cell, [v for _, v in cell[2]])
         return self.final(cell[0])
 
@@ -138,16 +118,11 @@ def _identity(value: Any) -> Any:
     return value
 
 
-def _first(pair: Any) -> Any:
-    return pair[0]
-
-
 def _tuple_key(keys: Sequence[Callable[[Any], Any]]) -> Callable[[Any], Any]:
     return lambda values: tuple(None if v is None else k(v) for k, v in zip(keys, values, strict=True))
 
 
-def _order_keys(builder: AggregateCompiler, below: ph.Physical, order: Sequence[Any]) -> Batch:
-    gen = builder.gen(below)
+def _order_keys(gen: Codegen, order: Sequence[Any]) -> Batch:
     parts = []
     for expr, descending, nulls_first in order:
         name = gen.temp()
@@ -177,17 +152,11 @@ async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
 class HashAggregate(Operator):
     """Groups rows by hash. Without keys it emits one row, even if the input is empty."""
 
-    __slots__ = ("input", "keeps_values", "key", "key_values", "ordered", "specs")
-
-    def __init__(
-        self, input_: Operator, key: Batch | None, key_values: Batch | None, specs: list[_Spec], ordered: bool
-    ) -> None:
-        self.input = input_
-        self.key = key
-        self.key_values = key_values
-        self.specs = specs
-        self.ordered = ordered
-        self.keeps_values = any(spec.keeps_values for spec in specs)
+    input: Operator
+    key: Batch | None
+    key_values: Batch | None
+    specs: list[_Spec]
+    ordered: bool
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         given = False
@@ -213,7 +182,7 @@ class HashAggregate(Operator):
             before = len(groups)
             last = await self._feed(batch, groups, x)
             size = (len(groups) - before) * (GROUP_BYTES + STATE_BYTES * len(self.specs))
-            if self.keeps_values:
+            if any(spec.keeps_values for spec in self.specs):
                 size += rows_bytes(batch)
             elif len(groups) > before:  # A new group keeps its key, and min and max keep a value.
                 size += rows_bytes(batch) * (len(groups) - before) // len(batch)
@@ -320,20 +289,12 @@ class FinalAggregate(Operator):
     """Combines the partial aggregates that leaseholders compute for each page. If pushdown is not possible, `whole`
     does the aggregation."""
 
-    __slots__ = ("key_count", "program", "scan", "specs", "whole")
-
-    def __init__(
-        self,
-        whole: Operator,
-        scan: SpanScan,
-        program: Callable[[Sequence[Any], Any], bytes],
-        node: ph.HashAggregate,
-    ) -> None:
-        self.whole = whole
-        self.scan = scan
-        self.program = program
-        self.key_count = len(node.keys)
-        self.specs = [(a.spec, state_reader(a)) for a in node.aggregates]
+    whole: Operator
+    scan: SpanScan
+    program: Callable[[Sequence[Any], Any], bytes]
+    key_count: int
+    specs: list[tuple[Any, Callable[[Any], Any] | None]]
+    """The definition of each aggregate, and the function that deserializes its state."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         spans = self.scan.pushdown_spans(x)
@@ -383,9 +344,9 @@ class FinalAggregate(Operator):
 
 
 def aggregate_operator(
-    builder: AggregateCompiler, node: ph.HashAggregate, below: Operator, key: Batch | None
+    new_gen: Callable[[], Codegen], node: ph.HashAggregate, below: Operator, key: Batch | None
 ) -> Operator:
     """Build the operator of an aggregation over its built input. `key` computes hashable group keys."""
-    key_values = batch_project(builder.gen(node.input), node.keys) if node.keys else None
-    specs = [_Spec(builder, node.input, a) for a in node.aggregates]
+    key_values = batch_project(new_gen(), node.keys) if node.keys else None
+    specs = [_Spec(new_gen, a) for a in node.aggregates]
     return HashAggregate(below, key, key_values, specs, node.ordered)

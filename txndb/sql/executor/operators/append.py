@@ -13,14 +13,9 @@ from txndb.sql.optimizer.partition_pruning import Pruning
 class Append(Operator):
     """Emits the rows of the children that are not pruned. `values` computes the values that `pruning` depends on."""
 
-    __slots__ = ("children", "pruning", "values")
-
-    def __init__(
-        self, children: Mapping[int, Operator], pruning: Pruning | None, values: Callable[..., Row]
-    ) -> None:
-        self.children = children
-        self.pruning = pruning
-        self.values = values
+    children: Mapping[int, Operator]
+    pruning: Pruning | None
+    values: Callable[..., Row]
 
     async def _chosen(self, x: ExecContext) -> Iterable[Operator]:
         if self.pruning is None:

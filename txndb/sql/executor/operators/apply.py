@@ -65,48 +65,20 @@ class Apply(Operator):
     """Runs a subplan once for each distinct set of outer values, or with `reruns` once for each row. With `forms`,
     equal values that are written differently, such as 1.0 and 1.00, count as distinct."""
 
-    __slots__ = (
-        "first",
-        "forms",
-        "input",
-        "keyed",
-        "kind",
-        "may_fail",
-        "outer",
-        "reruns",
-        "slots",
-        "subplan",
-        "width",
-    )
-
-    def __init__(
-        self,
-        input_: Operator,
-        subplan: Operator,
-        kind: str,
-        outer: Callable[[Sequence[Row], Sequence[Any], Any], list[Row]] | None,
-        slots: Sequence[int],
-        width: int,
-        forms: bool,
-        reruns: bool,
-        first: int | None = None,
-        keyed: HashedSubPlan | None = None,
-        may_fail: bool = False,
-    ) -> None:
-        self.may_fail = may_fail
-        """See `logical.Apply`."""
-        self.first = first
-        """For an init plan: the slot of the parameter that is set before the input runs."""
-        self.keyed = keyed
-        self.reruns = reruns
-        self.forms = forms
-        self.input = input_
-        self.subplan = subplan
-        self.kind = kind
-        self.outer = outer
-        self.slots = tuple(slots)
-        self.width = width
-        """The number of columns of the subplan."""
+    input: Operator
+    subplan: Operator
+    kind: str
+    outer: Callable[[Sequence[Row], Sequence[Any], Any], list[Row]] | None
+    slots: Sequence[int]
+    width: int
+    """The number of columns of the subplan."""
+    forms: bool
+    reruns: bool
+    first: int | None = None
+    """For an init plan: the slot of the parameter that is set before the input runs."""
+    keyed: HashedSubPlan | None = None
+    may_fail: bool = False
+    """See `logical.Apply`."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         memo: dict[Any, Any] = {}

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
+from msgspec import Struct
+
 from txndb.errors import sql_error
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
@@ -19,10 +21,8 @@ from txndb.sql.executor.memory import StatementRowStore
 Rows = list[Row]
 
 
-class Operator:
+class Operator(Struct, eq=False):
     """An operator. A subclass overrides `collect`, `batches` or both."""
-
-    __slots__ = ()
 
     @property
     def streams(self) -> bool:
@@ -54,10 +54,7 @@ class Operator:
 class Constant(Operator):
     """Emits rows that are computed from expressions without columns."""
 
-    __slots__ = ("make",)
-
-    def __init__(self, make: Callable[[Any, Sequence[Any], Any], Rows]) -> None:
-        self.make = make
+    make: Callable[[Any, Sequence[Any], Any], Rows]
 
     async def collect(self, x: ExecContext) -> Rows:
         rows: Rows = await x.call(self.make, ())
@@ -67,10 +64,7 @@ class Constant(Operator):
 class Generated(Operator):
     """Emits the rows that a function generates on demand."""
 
-    __slots__ = ("make",)
-
-    def __init__(self, make: Callable[[Any, Sequence[Any], Any], Iterator[Row]]) -> None:
-        self.make = make
+    make: Callable[[Any, Sequence[Any], Any], Iterator[Row]]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         rows: Iterator[Row] = await x.call(self.make, ())
@@ -82,11 +76,8 @@ class Generated(Operator):
 class Filter(Operator):
     """Emits the rows that satisfy a condition."""
 
-    __slots__ = ("input", "keep")
-
-    def __init__(self, input_: Operator, keep: Batch) -> None:
-        self.input = input_
-        self.keep = keep
+    input: Operator
+    keep: Batch
 
     @property
     def streams(self) -> bool:
@@ -107,11 +98,8 @@ class Filter(Operator):
 class OneTimeFilter(Operator):
     """Emits all rows or none, by a condition that does not depend on the row."""
 
-    __slots__ = ("input", "open")
-
-    def __init__(self, input_: Operator, open_: Callable[[Any, Sequence[Any], Any], Any]) -> None:
-        self.input = input_
-        self.open = open_
+    input: Operator
+    open: Callable[[Any, Sequence[Any], Any], Any]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         if self.open((), x.params, x.env):
@@ -122,11 +110,8 @@ class OneTimeFilter(Operator):
 class Project(Operator):
     """Computes a new row from each input row."""
 
-    __slots__ = ("input", "make")
-
-    def __init__(self, input_: Operator, make: Batch) -> None:
-        self.input = input_
-        self.make = make
+    input: Operator
+    make: Batch
 
     @property
     def streams(self) -> bool:
@@ -147,11 +132,8 @@ class Project(Operator):
 class WideProject(Operator):
     """A projection whose values may be of any size, so one input batch may become many."""
 
-    __slots__ = ("input", "make")
-
-    def __init__(self, input_: Operator, make: BoundedBatch) -> None:
-        self.input = input_
-        self.make = make
+    input: Operator
+    make: BoundedBatch
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         async for batch in self.input.batches(x):
@@ -165,11 +147,8 @@ class WideProject(Operator):
 class Limit(Operator):
     """Applies OFFSET and LIMIT. `bounds` is `(r, p, ctx) -> (limit, offset)`."""
 
-    __slots__ = ("bounds", "input")
-
-    def __init__(self, input_: Operator, bounds: Callable[[Any, Sequence[Any], Any], Row]) -> None:
-        self.input = input_
-        self.bounds = bounds
+    input: Operator
+    bounds: Callable[[Any, Sequence[Any], Any], Row]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         limit, skip = await x.call(self.bounds, ())
@@ -198,10 +177,7 @@ def check_bound(value: int | None, name: str) -> int | None:
 class UnionAll(Operator):
     """Emits the rows of each input in turn."""
 
-    __slots__ = ("inputs",)
-
-    def __init__(self, *inputs: Operator) -> None:
-        self.inputs = inputs
+    inputs: Sequence[Operator]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         for operator in self.inputs:
@@ -213,11 +189,8 @@ class UnionAll(Operator):
 class Shared(Operator):
     """A CTE, which is materialized at its first use in a statement."""
 
-    __slots__ = ("input", "number")
-
-    def __init__(self, input_: Operator, number: int) -> None:
-        self.input = input_
-        self.number = number
+    input: Operator
+    number: int
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         store = x.shared.get(self.number)
@@ -237,10 +210,7 @@ class Shared(Operator):
 class OneRowPerBatch(Operator):
     """Emits one row per batch, so that a volatile function runs only for rows that are consumed."""
 
-    __slots__ = ("inputs",)
-
-    def __init__(self, *inputs: Operator) -> None:
-        self.inputs = inputs
+    inputs: Sequence[Operator]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         for operator in self.inputs:

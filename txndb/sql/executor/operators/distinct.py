@@ -17,11 +17,8 @@ class Distinct(Operator):
     """Emits the first row of each key. Once the budget is used up, the rows of new keys are spilled, partitioned by
     key. Each partition is deduplicated separately, and the results are merged back into input order."""
 
-    __slots__ = ("input", "key")
-
-    def __init__(self, input_: Operator, key: Batch) -> None:
-        self.input = input_
-        self.key = key
+    input: Operator
+    key: Batch
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:

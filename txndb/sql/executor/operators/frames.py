@@ -6,7 +6,7 @@ The rows are sorted, so both ends only move forward, and one pass finds all fram
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.sql.plan.expr import Frame
@@ -40,15 +40,13 @@ class Partition:
         """The index at which each peer group ends."""
 
 
-class Ranges:
+class Ranges(NamedTuple):
     """For RANGE with offsets: each row's ordering value, and the values at the two ends of its frame."""
 
-    __slots__ = ("descending", "highs", "lows", "values")
-
-    def __init__(
-        self, values: Sequence[Any], lows: Sequence[Any], highs: Sequence[Any], descending: bool
-    ) -> None:
-        self.values, self.lows, self.highs, self.descending = values, lows, highs, descending
+    values: Sequence[Any]
+    lows: Sequence[Any]
+    highs: Sequence[Any]
+    descending: bool
 
 
 def checked(frame: Frame, distances: Sequence[Any]) -> tuple[Any, Any]:

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
+from msgspec import field
+
 from txndb.encoding.keys import prefix_end
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, Values
 from txndb.sql.executor.table import TableCodec
@@ -23,26 +26,15 @@ class InvertedScan(Operator):
     """Emits the rows that have the rarest term of an alternative and pass `keep`. In a transaction, the lock on that
     term's entries blocks the writers of any other row that would pass."""
 
-    __slots__ = ("fetcher", "index", "keep", "lock", "search", "table", "value", "whole")
-
-    def __init__(
-        self,
-        table: TableCodec,
-        search: InvertedSearch,
-        value: Values,
-        keep: Batch,
-        lock: Lock,
-        whole: Operator,
-    ) -> None:
-        self.fetcher = Fetcher()
-        self.table = table
-        self.index = next(one for one in table.inverted if one.id == search.index.id)
-        self.search = search
-        self.value = value
-        self.keep = keep
-        self.lock = lock
-        self.whole = whole
-        """The scan of the table, for a condition without terms."""
+    table: TableCodec
+    index: InvertedCodec
+    search: InvertedSearch
+    value: Values
+    keep: Batch
+    lock: Lock
+    whole: Operator
+    """The scan of the table, for a condition without terms."""
+    fetcher: Fetcher = field(default_factory=Fetcher)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         (value,) = self.value((), x.params, x.env)

@@ -15,43 +15,22 @@ from txndb.sql.executor.sizes import rows_bytes
 Condition = Callable[[Row, Sequence[Any], Any], bool]
 
 
-class HashJoin(Operator):
+class _Join(Operator):
+    left: Operator
+    right: Operator
+    kind: str
+    left_width: int
+    right_width: int
+    condition: Condition | None
+
+
+class HashJoin(_Join):
     """Hashes the right input and probes it with the left. A key is one value or a tuple; NULL matches nothing."""
 
-    __slots__ = (
-        "condition",
-        "kind",
-        "left",
-        "left_key",
-        "left_width",
-        "right",
-        "right_key",
-        "right_width",
-        "unread",
-    )
-
-    def __init__(
-        self,
-        left: Operator,
-        right: Operator,
-        *,
-        kind: str,
-        left_key: Batch,
-        right_key: Batch,
-        left_width: int,
-        right_width: int,
-        condition: Condition | None,
-    ) -> None:
-        self.left = left
-        self.right = right
-        self.kind = kind
-        self.unread = False
-        """Whether the consumer only counts the rows, so that they may be empty tuples."""
-        self.left_key = left_key
-        self.right_key = right_key
-        self.left_width = left_width
-        self.right_width = right_width
-        self.condition = condition
+    left_key: Batch
+    right_key: Batch
+    unread: bool = False
+    """Whether the consumer only counts the rows, so that they may be empty tuples."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
@@ -249,27 +228,8 @@ class HashTable:
         self.rows += rows
 
 
-class LoopJoin(Operator):
+class LoopJoin(_Join):
     """A nested loop join, which compares every left row with every right row."""
-
-    __slots__ = ("condition", "kind", "left", "left_width", "right", "right_width")
-
-    def __init__(
-        self,
-        left: Operator,
-        right: Operator,
-        *,
-        kind: str,
-        left_width: int,
-        right_width: int,
-        condition: Condition | None,
-    ) -> None:
-        self.left = left
-        self.right = right
-        self.kind = kind
-        self.left_width = left_width
-        self.right_width = right_width
-        self.condition = condition
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:

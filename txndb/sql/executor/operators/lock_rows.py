@@ -65,18 +65,9 @@ class LockedTable:
 class LockRows(Operator):
     """Locks rows of its input, and emits those that it has locked."""
 
-    __slots__ = ("input", "targets", "wanted")
-
-    def __init__(
-        self,
-        input_: Operator,
-        targets: Sequence[LockedTable],
-        *,
-        wanted: Callable[[Any, Sequence[Any], Any], Row] | None,
-    ) -> None:
-        self.input = input_
-        self.targets = targets
-        self.wanted = wanted
+    input: Operator
+    targets: Sequence[LockedTable]
+    wanted: Callable[[Any, Sequence[Any], Any], Row] | None
 
     def _to_claim(self, x: ExecContext) -> list[LockedTable]:
         """The tables whose scans do not lock their rows themselves."""

@@ -94,11 +94,8 @@ class ScanLocking:
 class LockingScan(Operator):
     """A scan that reads from the view of its `ScanLocking`."""
 
-    __slots__ = ("input", "locking")
-
-    def __init__(self, input_: Operator, locking: ScanLocking) -> None:
-        self.input = input_
-        self.locking = locking
+    input: Operator
+    locking: ScanLocking
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.input.batches(self.locking.context(x))

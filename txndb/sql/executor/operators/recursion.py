@@ -13,13 +13,10 @@ from txndb.sql.executor.operators.base import Operator, Rows
 class Recursive(Operator):
     """Removes duplicates by `key`, unless that is None. Rows are made on demand, so a LIMIT ends endless recursion."""
 
-    __slots__ = ("base", "key", "number", "step")
-
-    def __init__(self, base: Operator, step: Operator, number: int, key: Batch | None) -> None:
-        self.base = base
-        self.step = step
-        self.number = number
-        self.key = key
+    base: Operator
+    step: Operator
+    number: int
+    key: Batch | None
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         seen: dict[Any, None] = {}
@@ -52,10 +49,7 @@ class Recursive(Operator):
 class WorkingTable(Operator):
     """Emits the rows of the previous iteration."""
 
-    __slots__ = ("number",)
-
-    def __init__(self, number: int) -> None:
-        self.number = number
+    number: int
 
     async def collect(self, x: ExecContext) -> Rows:
         return x.working[self.number]

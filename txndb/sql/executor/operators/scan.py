@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
+from msgspec import field
+
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import narrow_decoder, pays_to_skip
 from txndb.sql.catalog.virtual import VirtualTable, session_of
@@ -74,17 +76,6 @@ def _primary_keys(table: TableCodec, index: IndexCodec, entries: Rows) -> list[b
 
 class BoundsCode:
     """Compiled `Bounds`: computes the leading column values, the IN list and the range from parameters and a row."""
-
-    __slots__ = (
-        "count",
-        "encode_prefix",
-        "encode_range",
-        "inclusive",
-        "index",
-        "list_values",
-        "range",
-        "values",
-    )
 
     def __init__(
         self,
@@ -167,14 +158,11 @@ class BoundsCode:
 class PointScan(Operator):
     """Reads rows by their whole primary key."""
 
-    __slots__ = ("bounds", "fetcher", "keep", "lock", "table")
-
-    def __init__(self, table: TableCodec, bounds: BoundsCode, keep: Batch | None, lock: Lock) -> None:
-        self.table = table
-        self.fetcher = Fetcher()
-        self.bounds = bounds
-        self.keep = keep
-        self.lock = lock
+    table: TableCodec
+    bounds: BoundsCode
+    keep: Batch | None
+    lock: Lock
+    fetcher: Fetcher = field(default_factory=Fetcher)
 
     @property
     def streams(self) -> bool:
@@ -203,52 +191,20 @@ class SpanScan(Operator):
     that returns whole pages, and is preferred wherever pushdown is allowed.
     """
 
-    __slots__ = (
-        "bounds",
-        "fetcher",
-        "index",
-        "keep",
-        "limit",
-        "lock",
-        "lookup",
-        "pages",
-        "point",
-        "program",
-        "reverse",
-        "table",
-        "used",
-    )
-
-    def __init__(
-        self,
-        table: TableCodec,
-        index: IndexCodec,
-        bounds: BoundsCode,
-        *,
-        point: bool,
-        lookup: bool,
-        reverse: bool,
-        keep: Batch | None,
-        program: Callable[[Sequence[Any], Any], bytes] | None,
-        limit: Values | None,
-        lock: Lock,
-        pages: Callable[[Sequence[Any], Any], bytes] | None = None,
-        used: frozenset[int] | None = None,
-    ) -> None:
-        self.fetcher = Fetcher()
-        self.used = used
-        """The slots that are read by any operator above, or None for all."""
-        self.table = table
-        self.index = index
-        self.bounds = bounds
-        self.pages = pages
-        self.point = point
-        self.lookup = lookup
-        self.reverse = reverse
-        self.keep = keep
-        self.program = program
-        self.limit = limit
-        self.lock = lock
+    table: TableCodec
+    index: IndexCodec
+    bounds: BoundsCode
+    point: bool
+    lookup: bool
+    reverse: bool
+    keep: Batch | None
+    program: Callable[[Sequence[Any], Any], bytes] | None
+    limit: Values | None
+    lock: Lock
+    pages: Callable[[Sequence[Any], Any], bytes] | None = None
+    used: frozenset[int] | None = None
+    """The slots that are read by any operator above, or None for all."""
+    fetcher: Fetcher = field(default_factory=Fetcher)
 
     def pushdown_spans(self, x: ExecContext) -> list[Span] | None:
         """Return the spans to read if all of them allow pushdown, else None."""
@@ -339,72 +295,36 @@ async def program_results(x: ExecContext, spans: Sequence[Span], program: bytes)
 class VirtualScan(Operator):
     """Emits the rows of a virtual table."""
 
-    __slots__ = ("fetch", "of_cluster", "of_sequences", "rows")
-
-    def __init__(self, table: VirtualTable) -> None:
-        self.rows = table.rows
-        self.fetch = table.fetch
-        self.of_cluster = table.of_cluster
-        self.of_sequences = table.of_sequences
+    table: VirtualTable
 
     async def collect(self, x: ExecContext) -> Rows:
         info = session_of(x.env).info
-        if self.fetch is not None:
-            return await self.fetch(x.catalog.tracking(None))
-        if self.of_cluster:
+        if self.table.fetch is not None:
+            return await self.table.fetch(x.catalog.tracking(None))
+        if self.table.of_cluster:
             info.survey = await info.sessions.survey()
-        if self.of_sequences:
+        if self.table.of_sequences:
             sequences = list(x.catalog.tracking(None).sequences(info.database_id))
             info.last_values = await session_of(x.env).sequences.last_values(sequences)
         # A query of the catalog adds nothing to the read set (rule D10).
-        return [tuple(r) for r in self.rows(x.catalog.tracking(None), info)]
+        return [tuple(r) for r in self.table.rows(x.catalog.tracking(None), info)]
 
 
 class LookupJoin(Operator):
     """Looks up the inner rows for each left batch through an index. Each distinct key is fetched once."""
 
-    __slots__ = (
-        "bounds",
-        "condition",
-        "fetcher",
-        "index",
-        "inner_width",
-        "kind",
-        "left",
-        "lock",
-        "locking",
-        "lookup",
-        "point",
-        "table",
-    )
-
-    def __init__(
-        self,
-        left: Operator,
-        table: TableCodec,
-        index: IndexCodec,
-        bounds: BoundsCode,
-        *,
-        kind: str,
-        point: bool,
-        lookup: bool,
-        inner_width: int,
-        condition: Callable[[Row, Sequence[Any], Any], bool] | None,
-        lock: Lock,
-        locking: ScanLocking | None,
-    ) -> None:
-        self.fetcher = Fetcher()
-        self.locking = locking
-        self.left = left
-        self.table = table
-        self.index = index
-        self.bounds = bounds
-        self.kind = kind
-        self.point = point
-        self.lookup = lookup
-        self.inner_width = inner_width
-        self.condition = condition
-        self.lock = lock
+    left: Operator
+    table: TableCodec
+    index: IndexCodec
+    bounds: BoundsCode
+    kind: str
+    point: bool
+    lookup: bool
+    inner_width: int
+    condition: Callable[[Row, Sequence[Any], Any], bool] | None
+    lock: Lock
+    locking: ScanLocking | None
+    fetcher: Fetcher = field(default_factory=Fetcher)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         reading = x if self.locking is None else self.locking.context(x)

@@ -17,14 +17,11 @@ class SetOperation(Operator):
     """Emits the left rows that remain, in their order. Inputs beyond the budget are divided by key, and compared part
     by part."""
 
-    __slots__ = ("all", "key", "left", "op", "right")
-
-    def __init__(self, op: str, every: bool, left: Operator, right: Operator, key: Batch) -> None:
-        self.op = op
-        self.all = every
-        self.left = left
-        self.right = right
-        self.key = key
+    op: str
+    all: bool
+    left: Operator
+    right: Operator
+    key: Batch
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:

@@ -289,19 +289,10 @@ class SortBuffer:
 class Sort(Operator):
     """A stable sort. `wanted` computes LIMIT and OFFSET, and then only as many rows as their sum are emitted."""
 
-    __slots__ = ("input", "keys", "order", "wanted")
-
-    def __init__(
-        self,
-        input_: Operator,
-        keys: list[Batch],
-        order: Order,
-        wanted: Callable[[Any, Sequence[Any], Any], Row] | None,
-    ) -> None:
-        self.input = input_
-        self.keys = keys
-        self.order = order
-        self.wanted = wanted
+    input: Operator
+    keys: list[Batch]
+    order: Order
+    wanted: Callable[[Any, Sequence[Any], Any], Row] | None
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.after(x, 0)

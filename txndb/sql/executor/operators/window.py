@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Protocol
+from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project, bounded_project, may_widen, row_tuple
@@ -20,7 +20,6 @@ from txndb.sql.executor.context import PAUSE_ROWS, ROWS_HELD_MAX, ExecContext
 from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checked, frames
-from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Const, WindowCall
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL
@@ -28,25 +27,13 @@ from txndb.sql.types.core import BOOL
 Values = Iterator[Any]
 
 
-class WindowCompiler(Protocol):
-    """The part of the builder that compiles window functions."""
-
-    def gen(self, node: ph.Physical | None = None) -> Codegen:
-        """Return a code generator for the rows of `node`."""
-
-
 class Window(Operator):
     """Appends the values of window functions to each row."""
 
-    __slots__ = ("functions", "input", "partition", "peers")
-
-    def __init__(
-        self, input_: Operator, partition: Batch | None, peers: Batch | None, functions: Sequence[Function]
-    ) -> None:
-        self.input = input_
-        self.partition = partition
-        self.peers = peers
-        self.functions = functions
+    input: Operator
+    partition: Batch | None
+    peers: Batch | None
+    functions: Sequence[Function]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         async for rows in self._partitions(x):
@@ -88,22 +75,22 @@ class Function:
 
     __slots__ = ("args", "call", "descending", "distances", "keep", "ranges", "wide")
 
-    def __init__(self, builder: WindowCompiler, below: ph.Physical, call: WindowCall) -> None:
+    def __init__(self, new_gen: Callable[[], Codegen], call: WindowCall) -> None:
         frame = call.frame
         null = Const(BOOL, None)
         self.call = call
         self.wide = any(map(may_widen, call.args))
-        self.args: Any = (bounded_project if self.wide else batch_project)(builder.gen(below), call.args)
+        self.args: Any = (bounded_project if self.wide else batch_project)(new_gen(), call.args)
         self.keep: Batch | None = None
         if call.filter is not None:
-            gen = builder.gen(below)
+            gen = new_gen()
             self.keep = gen.function("rows, p, ctx", f"[bool({gen.truth(call.filter)}) for r in rows]")
-        self.distances = row_tuple(builder.gen(), (frame.first or null, frame.last or null))
+        self.distances = row_tuple(new_gen(), (frame.first or null, frame.last or null))
         self.descending = bool(call.order) and call.order[0][1]
         self.ranges: Batch | None = None
         if frame.value is not None:
             limits = (frame.value, frame.low or null, frame.high or null)
-            self.ranges = batch_project(builder.gen(below), limits)
+            self.ranges = batch_project(new_gen(), limits)
 
     async def column(self, x: ExecContext, part: Partition) -> list[Any]:
         """Return the function's value for each row of a partition."""

@@ -107,11 +107,9 @@ def fold_constants(plan: Logical) -> Logical:
 
 def _fold_node(node: Logical) -> Logical:
     match node:
-        case Filter():
-            return msgspec.structs.replace(node, conditions=tuple(fold(c) for c in node.conditions))
         case Project():
             return msgspec.structs.replace(node, exprs=tuple(fold(e) for e in node.exprs))
-        case Join():
+        case Filter() | Join():
             return msgspec.structs.replace(node, conditions=tuple(fold(c) for c in node.conditions))
         case Scan():
             held = tuple((column, fold(expr)) for column, expr in node.expressions)

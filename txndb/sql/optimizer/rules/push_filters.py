@@ -68,8 +68,7 @@ def _barrier(node: Barrier, conditions: list[Expr]) -> Logical:
 
 def _visit(node: Logical) -> Logical:
     if isinstance(node, Filter):
-        parts = [part for condition in node.conditions for part in conjuncts(condition)]
-        return push(node.input, parts)
+        return push(node.input, conjuncts(*node.conditions))
     if isinstance(node, Join):
         return _join(node, [])
     return node
@@ -98,7 +97,7 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
             down, stay = _split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
             return _filter(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
         case Filter():
-            return push(node.input, [*conjuncts_of(node), *conditions])
+            return push(node.input, [*conjuncts(*node.conditions), *conditions])
         case Barrier():
             return _barrier(node, conditions)
         case Project():
@@ -117,11 +116,6 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
             stay, down = _split(conditions, is_volatile)
             return _filter(node.with_inputs((push(node.input, down),)), stay)
     return _filter(node, conditions)
-
-
-def conjuncts_of(node: Filter) -> list[Expr]:
-    """A filter's conditions, flattened."""
-    return [part for condition in node.conditions for part in conjuncts(condition)]
 
 
 def _project(node: Project, conditions: list[Expr]) -> Logical:
@@ -197,7 +191,7 @@ def _join(node: Join, above: list[Expr]) -> Logical:
             own.append(condition)
         else:
             stay.append(condition)
-    for condition in [p for c in node.conditions for p in conjuncts(c)]:
+    for condition in conjuncts(*node.conditions):
         used = columns_of(condition).keys()
         if used and used <= left_ids and node.kind in ("INNER", "RIGHT"):
             to_left.append(condition)
