@@ -19,9 +19,11 @@ from itertools import count
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
+from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
-from txndb.sql.types.core import ROW_TYPES, USER_TYPES
+from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPES
 
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
@@ -315,9 +317,21 @@ class PartitionBound(msgspec.Struct, frozen=True, omit_defaults=True):
         return not (self.values or self.modulus)
 
 
+def rowid_key(
+    table_name: str, columns: Iterable[ColumnDesc], position: int, index_id: int = 0
+) -> tuple[ColumnDesc, IndexDesc]:
+    """Return the hidden row id column and the primary index of a table without a primary key."""
+    column = ColumnDesc(position, rowid_name(one.name for one in columns), INT8.oid, -1, True, hidden=True)
+    return column, IndexDesc(index_id, f"{table_name}_rowid", (position,), (False,), True)
+
+
 def is_rowid(column: ColumnDesc) -> bool:
     """Whether the column is the hidden row id of a table without a primary key."""
     return column.hidden and column.generated is None
+
+
+def undefined_column(relation: str, name: str, position: int = 0) -> SqlError:
+    return sql_error("42703", f'column "{name}" of relation "{relation}" does not exist', position=position)
 
 
 ALWAYS_NULL: Final = Definition(node("literal", "null", None))
@@ -376,24 +390,39 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
         return next((column.position for column in self.columns if column.virtual), self.next_position)
 
     @property
+    def all_indexes(self) -> tuple[IndexDesc, ...]:
+        return self.primary, *self.indexes
+
+    @property
     def index_ids(self) -> list[tuple[int, int]]:
         """Return (table id, index id) for each index that stores the table's data."""
-        return [(self.id, index.id) for index in (self.primary, *self.indexes)]
+        return [(self.id, index.id) for index in self.all_indexes]
 
     @property
     def named_indexes(self) -> tuple[IndexDesc, ...]:
         """Return the user-visible indexes, which exclude the primary index over a hidden row id."""
-        return (self.primary, *self.indexes) if self.has_primary_key else self.indexes
+        return self.all_indexes if self.has_primary_key else self.indexes
 
     def with_index(self, index: IndexDesc) -> TableDesc:
         """Return the table with `index` in place of the index with the same id."""
-        primary, *others = (index if one.id == index.id else one for one in (self.primary, *self.indexes))
+        primary, *others = (index if one.id == index.id else one for one in self.all_indexes)
         return msgspec.structs.replace(self, primary=primary, indexes=tuple(others))
+
+    @property
+    def constraint_names(self) -> set[str]:
+        keys = {index.name for index in self.named_indexes if index.constraint}
+        return keys | {check.name for check in self.checks} | {key.name for key in self.foreign_keys}
+
+    def with_constraint(self, called: str, **changes: Any) -> TableDesc:
+        """Return the table with changed fields in the CHECK or foreign key of that name."""
+        checks = tuple(replace(one, **changes) if one.name == called else one for one in self.checks)
+        keys = tuple(replace(one, **changes) if one.name == called else one for one in self.foreign_keys)
+        return replace(self, checks=checks, foreign_keys=keys)
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
         """The unique index over exactly these columns, which a foreign key to them needs."""
         wanted = set(positions)
-        for index in (self.primary, *self.indexes) if self.has_primary_key else self.indexes:
+        for index in self.named_indexes:
             if index.unique and index.valid and index.where < 0 and set(index.columns) == wanted:
                 return index
         return None

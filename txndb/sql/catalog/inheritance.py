@@ -76,7 +76,7 @@ def parents_with_check(catalog: Catalog, table: TableDesc, name: str) -> list[Ta
 
 def parent_index(catalog: Catalog, table: TableDesc, index: IndexDesc) -> IndexDesc | None:
     """Return the parent's index to which a partition's index is attached."""
-    above = [one for parent in parents_of(catalog, table) for one in (parent.primary, *parent.indexes)]
+    above = [one for parent in parents_of(catalog, table) for one in parent.all_indexes]
     return next((one for one in above if index.parent_id and one.stable_id == index.parent_id), None)
 
 

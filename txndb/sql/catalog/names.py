@@ -238,7 +238,7 @@ class CatalogNames:
         if isinstance(found, TableDesc | SequenceDesc | ViewDesc):
             return quote_identifier(found.name)
         for table in catalog.tables(self.context.info.database_id):
-            for index in (table.primary, *table.indexes):
+            for index in table.all_indexes:
                 if index.id == oid:
                     return quote_identifier(index.name)
         for virtual in self.context.virtual.tables():

@@ -134,7 +134,7 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, extension_named(found.database_id, found.name)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
     if isinstance(found, TableDesc):
-        for index in (found.primary, *found.indexes):
+        for index in found.all_indexes:
             keys += [index.id, (found.database_id, found.schema_id, index.name)]
         keys += [statistics_named(found.database_id, found.schema_id, one.name) for one in found.statistics]
     return keys

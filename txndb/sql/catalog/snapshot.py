@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import (
@@ -185,9 +185,17 @@ class Catalog:
         shared: SchemaDesc | None = next(iter(self._find(schema_named(0, name))), None)
         return None if shared is None or self._lacks_public(database_id) else shared
 
+    def schemas_named(self, database_id: int, names: Iterable[str]) -> Iterator[SchemaDesc]:
+        """Yield those of the named schemas that exist. Each is looked up only when it is reached."""
+        return filter(None, (self.schema(name, database_id) for name in names))
+
     def _lacks_public(self, database_id: int) -> bool:
         database = self.role_or_database(database_id)
         return isinstance(database, DatabaseDesc) and database.public_dropped
+
+    def is_temporary(self, found: Relation) -> bool:
+        schema = self.by_id(found.schema_id)
+        return isinstance(schema, SchemaDesc) and schema.name.startswith("pg_temp_")
 
     def role(self, name: str) -> RoleDesc | None:
         """Return the role of that name."""

@@ -20,24 +20,16 @@ from txndb.sql.ddl.routines import argument_of, store_routine
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.functions.resolve import POLYMORPHIC
 from txndb.sql.parse import ast
+from txndb.sql.parse.keywords import words
 from txndb.sql.parse.routinetree import CreateAggregate, Formal
 from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, UUID, SqlType, type_by_oid
 
 _OPTIONS: Final = ("sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra")
-_HINTS: Final = (
-    *("sspace", "parallel", "combinefunc", "finalfunc_modify"),
-    *(
-        "msfunc",
-        "minvfunc",
-        "mstype",
-        "msspace",
-        "minitcond",
-        "mfinalfunc",
-        "mfinalfunc_extra",
-        "mfinalfunc_modify",
-    ),
+_HINTS: Final = words(
+    """sspace parallel combinefunc finalfunc_modify msfunc minvfunc mstype msspace minitcond mfinalfunc mfinalfunc_extra
+    mfinalfunc_modify"""
 )
 """These options only offer other ways to compute the same value, so they are not stored."""
 
@@ -51,7 +43,7 @@ async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
                 f'aggregate attribute "{option.name}" is not supported', position=option.pos
             )
     must_be_here(c.info, name)
-    schema_id = await schema_for(c, replace(name, pos=0), "PERMANENT")
+    schema_id = await schema_for(c, replace(name, pos=0))
     arguments = tuple(argument_of(c, formal) for formal in node.signature.formals or ())
     state = argument_of(c, Formal("", _named(said, "stype")))
     if state.domain_id or any(one.mode not in "iv" for one in arguments):

@@ -5,19 +5,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression, recorded
-from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl import alter_options, columns, constraints
-from txndb.sql.ddl.columns import column_of, refuse_nulls, with_column, with_free
+from txndb.sql.ddl.columns import refuse_nulls, with_column, with_free
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import add_sequence, check_name_free
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.index_columns import expression_name
-from txndb.sql.ddl.lookup import maybe_table, schema_id_of
+from txndb.sql.ddl.lookup import column_of, maybe_table
 from txndb.sql.ddl.options import with_parameters
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion
@@ -38,18 +35,17 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
         return "ALTER INDEX"
     if isinstance(node.actions[0], ast.RenameTable | ast.SetOptions) and _alter_index(c, node):
         return f"ALTER {node.kind}"
-    table = maybe_table(c.catalog, c.info, msgspec.structs.replace(node.table, pos=0))
+    table = maybe_table(c.catalog, c.info, replace(node.table, pos=0))
     if table is None:
         if node.if_exists:
             c.note(f'relation "{node.table.name}" does not exist, skipping')
             return "ALTER TABLE"
-        if c.virtual.find(node.table.schema or "pg_catalog", node.table.name) is not None:
-            raise sql_error("42501", f'permission denied: "{node.table.name}" is a system catalog')
+        c.refuse_system_relation(node.table)
         raise sql_error("42P01", f'relation "{node.table}" does not exist')
     c.check_no_pending_checks(table, "ALTER TABLE")
     _must_use_old_values(node.actions)
     for action in sorted(node.actions, key=_turn):
-        table = table_of(c.catalog, table.id)
+        table = c.current(table)
         if table.strategy or table.parent_ids or table.child_ids:
             await AlterRecursion(c, _perform, only=node.table.only).alter(table, action)
         else:
@@ -103,11 +99,9 @@ def _turn(action: ast.AlterAction) -> int:
 
 def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     """Change an index's name or options. Return False if the name is a table's, which both statements accept."""
-    here, name = c.info.database_id, node.table
-    schema_id = schema_id_of(c.catalog, c.info, name)
-    found = c.catalog.index(here, name.name, schema_id)
+    name, found = node.table, c.index(node.table)
     if found is None:
-        if node.kind == "TABLE" or c.catalog.table(here, name.name, schema_id) is not None:
+        if node.kind == "TABLE" or isinstance(c.relation(name), TableDesc):
             if node.kind == "INDEX" and not isinstance(node.actions[0], ast.RenameTable):
                 raise sql_error("42809", f'"{name.name}" is not an index')
             return False
@@ -118,7 +112,7 @@ def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     table, index = found
     for action in node.actions:
         if isinstance(action, ast.RenameTable):
-            check_name_free(c, table.schema_id, action.new, set())
+            c.check_name_free(table.schema_id, action.new)
             index = replace(index, name=action.new)
         elif isinstance(action, ast.SetOptions) and action.column is None and not table.strategy:
             index = with_parameters(c, index, action)
@@ -145,7 +139,7 @@ async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) 
         raise sql_error("42601", message, hint=hint)
     with unlocated():
         default = action.expr and define_default(c.statement(), column, action.expr)
-    return with_column(table, msgspec.structs.replace(column, default=default))
+    return with_column(table, replace(column, default=default))
 
 
 async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) -> TableDesc:
@@ -158,12 +152,12 @@ async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull)
             raise sql_error("42P16", f'column "{column.name}" is in index used as replica identity')
     elif not column.not_null:
         await refuse_nulls(c, table, column)
-    return with_column(table, msgspec.structs.replace(column, not_null=action.not_null))
+    return with_column(table, replace(column, not_null=action.not_null))
 
 
 async def _rename_table(c: DdlContext, table: TableDesc, action: ast.RenameTable) -> TableDesc:
-    check_name_free(c, table.schema_id, action.new, set())
-    return msgspec.structs.replace(table, name=action.new)
+    c.check_name_free(table.schema_id, action.new)
+    return replace(table, name=action.new)
 
 
 async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColumn) -> TableDesc:
@@ -186,8 +180,8 @@ async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) ->
     if table.query:
         raise sql_error("42809", f'"{table.name}" is not a table')
     if action.force:
-        return msgspec.structs.replace(table, forces_row_security=action.on)
-    return msgspec.structs.replace(table, row_security=action.on)
+        return replace(table, forces_row_security=action.on)
+    return replace(table, row_security=action.on)
 
 
 _ACTIONS: dict[type, Action] = {
@@ -216,5 +210,3 @@ _ACTIONS: dict[type, Action] = {
     ast.RenameTable: _rename_table,
     ast.RenameColumn: _rename_column,
 }
-
-__all__ = ["add_sequence", "alter_table"]

@@ -7,9 +7,9 @@ from typing import Final
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.ddl.columns import column_of, with_column
+from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.foreign_keys import in_temporary_schema
+from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import record, with_parameters, with_persistence
 from txndb.sql.parse import ast
 from txndb.sql.system.builtin import type_facts
@@ -51,7 +51,7 @@ async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersis
         raise sql_error("42809", f'"{table.name}" is not a table')
     unlogged = action.persistence == "UNLOGGED"
     referenced = [table_of(c.catalog, key.table_id) for key in table.foreign_keys]
-    if in_temporary_schema(c, table):
+    if c.catalog.is_temporary(table):
         raise sql_error(
             "42P16", f'cannot change logged status of table "{table.name}" because it is temporary'
         )

@@ -9,11 +9,10 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.targets import simple_source
 from txndb.sql.binder.views import query_of_view
-from txndb.sql.catalog.descriptors import ViewDesc
+from txndb.sql.catalog.descriptors import SequenceDesc, ViewDesc, undefined_column
 from txndb.sql.ddl.alter import alter_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
-from txndb.sql.ddl.lookup import schema_id_of
 from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterView
@@ -64,18 +63,15 @@ def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc
                 raise sql_error("42701", f'column "{action.new}" of relation "{view.name}" already exists')
             columns[name] = replace(columns[name], name=action.new)
         case ast.SetDefault(column=name) | ast.RenameColumn(old=name):
-            raise sql_error("42703", f'column "{name}" of relation "{view.name}" does not exist')
+            raise undefined_column(view.name, name)
     return replace(view, columns=tuple(columns.values()))
 
 
 async def alter_relation(c: DdlContext, node: ast.AlterTable) -> str:
-    """Run ALTER TABLE, which may also name a view."""
-    found = c.catalog.relation(
-        c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)
-    )
-    match found, node.actions:
-        case ViewDesc(), (ast.RenameTable(new=new),):
-            await rename(c, ast.Rename("VIEW", node.table, new))
+    """Run ALTER TABLE, which may also name a view. Tools rely on its RENAME TO for sequences too."""
+    match c.relation(node.table), node.actions:
+        case ViewDesc() | SequenceDesc(), (ast.RenameTable(new=new), *_):
+            await rename(c, ast.Rename("TABLE", node.table, new))
         case ViewDesc(), (ast.SetDefault() | ast.RenameColumn() | ast.SetOptions(column=None) as action,):
             await alter_view(c, AlterView("VIEW", node.table, action))
         case _:

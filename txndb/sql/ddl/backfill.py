@@ -14,14 +14,14 @@ from itertools import chain, islice, zip_longest
 from operator import itemgetter
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import LimitError, RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_name
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key
 from txndb.sql.catalog.store import garbage_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import (
@@ -38,7 +38,6 @@ from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check
-from txndb.sql.types.core import INT8
 from txndb.txn.api import KV, Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
@@ -186,12 +185,8 @@ async def ingest_batch(kv: KV, writes: list[Write]) -> None:
 def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
     """Return the 23505 error for a unique index that cannot be built."""
     names = ", ".join(codec.table.column_at(p).name for p in index.columns)
-    values = []
-    for position in index.columns:
-        type_ = codec.types[position]
-        values.append(
-            "null" if row[position] is None or type_ is None else types.format_text(type_, row[position])
-        )
+    cells = ((codec.types[position], row[position]) for position in index.columns)
+    values = ["null" if v is None or type_ is None else types.format_text(type_, v) for type_, v in cells]
     return sql_error(
         "23505",
         f'could not create unique index "{index.name}"',
@@ -286,7 +281,7 @@ class NewEntries:
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     """Write the entries of `index` for all rows of the table."""
-    table = msgspec.structs.replace(table, indexes=(index,))
+    table = replace(table, indexes=(index,))
     codec = TableCodec(table)
     entries, complete = NewEntries(codec, codec.secondary), computing_virtual(c, table, [index])
 
@@ -299,15 +294,13 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
 
 
 async def rewrite_table(
-    c: DdlContext,
-    old: TableDesc,
-    new: TableDesc,
-    change: Transform | None = None,
+    c: DdlContext, old: TableDesc, new: TableDesc, change: Transform | None = None
 ) -> None:
-    """Copy all rows of `old`, through `change` if it is given, under the primary key and index ids of `new`."""
+    """Copy all rows of `old`, through `change` if it is given, under the primary key and index ids of `new`.
+    The indexes of `old` become garbage."""
     # An invalid index stays empty, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
-    source, target = TableCodec(old), TableCodec(msgspec.structs.replace(new, indexes=finished))
+    source, target = TableCodec(old), TableCodec(replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
     entries, complete = NewEntries(target, indexes), computing(c, new, bind_index_columns(c, new, finished))
 
@@ -321,6 +314,7 @@ async def rewrite_table(
 
     async with IndexWriter(c.kv, c.txn, new.index_ids) as writer:
         await each_row(c, source, fill)
+    c.discard(old, *old.all_indexes)
 
 
 def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> None:
@@ -340,7 +334,7 @@ def contains_nulls(table: TableDesc, column: ColumnDesc) -> SqlError:
 async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:
     """Rewrite the rows of `old` with `values` filled in, and return `new` with a new primary index id. The entries of
     secondary indexes remain valid."""
-    new = msgspec.structs.replace(new, primary=msgspec.structs.replace(new.primary, id=await c.new_ids(1)))
+    new = replace(new, primary=replace(new.primary, id=await c.new_ids(1)))
     compute = computing(c, new, values)
     required = [column for column in new.columns if column.position in values and column.not_null]
 
@@ -351,25 +345,15 @@ async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, val
                 raise contains_nulls(new, column)
         return made
 
-    await rewrite_table(c, old, msgspec.structs.replace(new, indexes=()), change)
-    c.discard(old, old.primary)
+    await rewrite_table(c, replace(old, indexes=()), replace(new, indexes=()), change)
     return new
 
 
 async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
     """Rewrite the table's rows under hidden row ids, and return its new descriptor."""
     table, place = reserve_position(table)
-    rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
-    first = await c.new_ids(1 + len(table.indexes))
-    changed = msgspec.structs.replace(
-        with_new_column(table, rowid),
-        primary=IndexDesc(first, f"{table.name}_rowid", (place,), (False,), True),
-        has_primary_key=False,
-        indexes=tuple(
-            msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
-        ),
-    )
+    rowid, primary = rowid_key(table.name, table.columns, place)
+    changed = replace(with_new_column(table, rowid), primary=primary, has_primary_key=False)
+    changed = await c.with_new_index_ids(changed)
     await rewrite_table(c, table, changed, computing(c, changed, {place: default_of(c.statement(), rowid)}))
-    for index in (table.primary, *table.indexes):
-        c.discard(table, index)
     return changed

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
@@ -10,24 +9,21 @@ from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.dml import assign, default_of
 from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address, with_definitions
-from txndb.sql.catalog.descriptors import (
-    ColumnDesc,
-    ForeignKeyDesc,
-    TableDesc,
-    is_rowid,
-    rowid_name,
-)
+from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, is_rowid, rowid_name
 from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.ddl.backfill import contains_nulls, each_row, rewrite_table, rewrite_with_values
-from txndb.sql.ddl.constraints import add_constraint, current_table, violated, violation_of
+from txndb.sql.ddl.constraints import add_constraint, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
     SERIAL,
     add_sequence,
     identity_options,
     make_column,
+    table_constraints,
     type_of_column,
 )
 from txndb.sql.ddl.definitions import (
@@ -44,6 +40,7 @@ from txndb.sql.ddl.exclusions import test_exclusions
 from txndb.sql.ddl.foreign_keys import check_types, referring, test_rows
 from txndb.sql.ddl.index_columns import bind_index_columns, computing, reserve_position, with_new_column
 from txndb.sql.ddl.indexes import classes_after
+from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import record, with_collation
 from txndb.sql.ddl.sequences import alter_owned
 from txndb.sql.executor.codegen import Codegen, row_tuple
@@ -53,18 +50,10 @@ from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.core import INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
 
 
-def column_of(table: TableDesc, name: str) -> ColumnDesc:
-    """Return the visible column with this name, or raise 42703."""
-    column = table.column(name)
-    if column is None or column.hidden:
-        raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
-    return column
-
-
 def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
     """Return the table with `column` in place of the column at the same position."""
     columns = tuple(column if old.position == column.position else old for old in table.columns)
-    return msgspec.structs.replace(table, columns=columns)
+    return replace(table, columns=columns)
 
 
 def with_free(table: TableDesc, name: str) -> TableDesc:
@@ -72,45 +61,19 @@ def with_free(table: TableDesc, name: str) -> TableDesc:
     hidden = table.column(name)
     if hidden is None or not is_rowid(hidden):
         return table
-    return with_column(table, msgspec.structs.replace(hidden, name=rowid_name(c.name for c in table.columns)))
+    return with_column(table, replace(hidden, name=rowid_name(c.name for c in table.columns)))
 
 
 async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> TableDesc:
     definition = action.column
     table = with_free(table, definition.name)
     if table.column(definition.name) is not None:
-        if action.if_not_exists:
-            c.note(f'column "{definition.name}" of relation "{table.name}" already exists, skipping', "42701")
-            return table
-        raise sql_error("42701", f'column "{definition.name}" of relation "{table.name}" already exists')
+        c.duplicate("42701", f'column "{definition.name}" of relation "{table.name}"', action.if_not_exists)
+        return table
     table, position = reserve_position(table)
     column, serial = make_column(c, table.name, definition, position)
     if serial:
-        column, sequence = add_sequence(
-            c,
-            table.name,
-            table.schema_id,
-            column,
-            await c.new_ids(1),
-            table.id,
-            set(),
-            identity_options(definition),
-        )
-        c.apply([sequence])
-    later: list[ast.Constraint] = []
-    for constraint in definition.constraints:
-        if isinstance(constraint, ast.DefaultValue):
-            if column.default is not None:
-                raise sql_error(
-                    "42601",
-                    f'multiple default values specified for column "{column.name}" of table "{table.name}"',
-                    position=0 if serial else constraint.pos,
-                )
-            column = msgspec.structs.replace(column, default=Draft(constraint.expr))
-        elif isinstance(constraint, ast.PrimaryKey | ast.Unique | ast.ForeignKey):
-            later.append(msgspec.structs.replace(constraint, columns=(definition.name,)))
-        elif isinstance(constraint, ast.Check):
-            later.append(constraint)
+        column = await _with_sequence(c, table, column, identity_options(definition))
     source = next((g.expr for g in definition.constraints if isinstance(g, ast.Generated) and g.expr), None)
     default: Expr | None
     if source is not None:
@@ -123,16 +86,24 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
         default = _own_default(c, column)
         each = default is not None and _is_for_each_row(column, default)
     if default is not None and not each:
-        column = msgspec.structs.replace(column, missing=_missing(c, column, default))
+        column = replace(column, missing=_missing(c, column, default))
     if column.not_null and column.missing is None and not each:
         await refuse_nulls(c, table, column)
     changed = with_new_column(table, column)
     if default is not None and each:
         changed = await rewrite_with_values(c, table, changed, {column.position: default})
-    for constraint in later:
+    for constraint in table_constraints(definition):
         c.apply([changed])
         changed = await add_constraint(c, changed, ast.AddConstraint(constraint=constraint))
     return changed
+
+
+async def _with_sequence(
+    c: DdlContext, table: TableDesc, column: ColumnDesc, options: ast.SequenceOptions | None
+) -> ColumnDesc:
+    column, sequence = add_sequence(c, table, column, await c.new_ids(1), set(), options)
+    c.apply([sequence])
+    return column
 
 
 def _is_for_each_row(column: ColumnDesc, default: Expr) -> bool:
@@ -145,7 +116,7 @@ def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:
     """Bind the column's default against the current catalog, which includes the column's new sequence."""
     if column.default is None and not column.domain_id:
         return None
-    c.env.session.catalog = c.catalog
+    session_of(c.env).catalog = c.catalog
     return default_of(c.statement(), column)
 
 
@@ -172,7 +143,7 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
         c.missing("42703", f'column "{action.name}" of relation "{table.name}"', action.if_exists)
         return table
     await drop_objects(c, [Address(table.id, "column", column.position)], cascade=action.cascade)
-    return current_table(c, table)
+    return c.current(table)
 
 
 # --- type changes
@@ -200,12 +171,10 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         )
     check_type_change(c, table, old.position)
     using = any(col.generated and old.position in col.generated.own_columns for col in table.columns)
-    oid, typmod, _, domain_id = type_of_column(c, msgspec.structs.replace(action.type, pos=0))
+    oid, typmod, _, domain_id = type_of_column(c, replace(action.type, pos=0))
     if old.identity and old.sequence_id:
         await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
-    new = msgspec.structs.replace(
-        old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid)
-    )
+    new = replace(old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid))
     new = record(c, with_collation(c, new, action.collation), attstorage=None, attcompression=None)
     value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
@@ -213,7 +182,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         column_type(old), column_type(new)
     )
     if rewrites:
-        changed = await _rewrite(c, table, msgspec.structs.replace(new, missing=None), value)
+        changed = await _rewrite(c, table, replace(new, missing=None), value)
     else:
         changed = _retyped(c, table, new)
     c.apply([changed])
@@ -222,28 +191,26 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         check_types(c, child, key)
         if rewrites and key.valid:
             await test_rows(c, child, key)
-    return current_table(c, changed)
+    return c.current(changed)
 
 
 def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
     """Bind the expression that computes the column's new value from the old row."""
     binder = row_binder(c.statement(), table, "transform expressions")
-    source = action.using if action.using is not None else ast.ColumnRef((new.name,))
-    bound = binder.bind(source)
-    target = column_type(new)
+    what, hint = f'column "{new.name}"', "You might need to add an explicit cast."
+    if action.using is not None:
+        return _cast(binder.st, binder.bind(action.using), new, f"result of USING clause for {what}", hint)
+    hint = f'You might need to specify "USING {new.name}::{type_display(column_type(new))}".'
+    return _cast(binder.st, binder.bind(ast.ColumnRef((new.name,))), new, what, hint)
+
+
+def _cast(st: BindContext, value: Expr, new: ColumnDesc, what: str, hint: str = "") -> Expr:
     try:
-        return coerce(binder.st, bound, target, "a", position=0)
+        return coerce(st, value, column_type(new), "a")
     except TxndbError as error:
         if error.code != "42804":
             raise
-        named = type_display(target)
-        if action.using is not None:
-            message = (
-                f'result of USING clause for column "{new.name}" cannot be cast automatically to type {named}'
-            )
-            raise sql_error("42804", message, hint="You might need to add an explicit cast.") from None
-        message = f'column "{new.name}" cannot be cast automatically to type {named}'
-        hint = f'You might need to specify "USING {new.name}::{named}".'
+        message = f"{what} cannot be cast automatically to type {type_display(column_type(new))}"
         raise sql_error("42804", message, hint=hint) from None
 
 
@@ -254,15 +221,8 @@ def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc
     st = c.statement()
     default = default_of(st, old)
     if default == Const(default.type, None) and not old.domain_id:
-        return msgspec.structs.replace(new, default=None)  # DEFAULT NULL is no default
-    try:
-        coerce(st, default, column_type(new), "a", position=0)
-    except TxndbError as error:
-        if error.code != "42804":
-            raise
-        named = type_display(column_type(new))
-        message = f'default for column "{new.name}" cannot be cast automatically to type {named}'
-        raise sql_error("42804", message) from None
+        return replace(new, default=None)  # DEFAULT NULL is no default
+    _cast(st, default, new, f'default for column "{new.name}"')
     return new
 
 
@@ -277,13 +237,11 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
 
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
     """Rewrite the table's rows and indexes with `value` in the changed column, and return the new descriptor."""
-    first = await c.new_ids(1 + len(table.indexes))
     renewed = _retype_index_columns(c, _retyped(c, table, new))
-    primary, *indexes = (
-        msgspec.structs.replace(index, id=first + i, opclasses=classes_after(index, table, renewed))
-        for i, index in enumerate((table.primary, *table.indexes))
+    primary, *others = (
+        replace(one, opclasses=classes_after(one, table, renewed)) for one in table.all_indexes
     )
-    changed = msgspec.structs.replace(renewed, primary=primary, indexes=tuple(indexes))
+    changed = await c.with_new_index_ids(replace(renewed, primary=primary, indexes=tuple(others)))
     convert = computing(c, table, {new.position: value})
     checks = [check for check in changed.checks if new.position in check.expression.own_columns]
     tests = [(check, violation_of(c, changed, check)) for check in checks]
@@ -298,8 +256,6 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
         return made
 
     await rewrite_table(c, table, changed, change)
-    for index in (table.primary, *table.indexes):
-        c.discard(table, index)
     return changed
 
 
@@ -317,9 +273,7 @@ def _foreign_keys_with(
 ) -> list[tuple[TableDesc, ForeignKeyDesc]]:
     """Return the foreign keys that contain or reference a column, each with its referencing table."""
     own = [(table, key) for key in table.foreign_keys if position in key.columns]
-    to_itself = [(table, key) for key in table.foreign_keys if key.table_id == table.id]
-    others = [(child, key) for child, key in referring(c, table) if child.id != table.id]
-    return own + [(child, key) for child, key in to_itself + others if position in key.referenced]
+    return own + [(child, key) for child, key in referring(c, table) if position in key.referenced]
 
 
 # --- identity and generated columns
@@ -339,12 +293,12 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
     if action.identity == "":
         c.apply([with_column(table, replace(column, default=None))])
         await drop_objects(c, [Address(column.sequence_id)], cascade=False)
-        return current_table(c, table)
+        return c.current(table)
     if action.options is not None:
         await alter_owned(c, column.sequence_id, action.options)
-        table = current_table(c, table)
+        table = c.current(table)
         column = column_of(table, action.column)
-    return with_column(table, msgspec.structs.replace(column, identity=action.identity or column.identity))
+    return with_column(table, replace(column, identity=action.identity or column.identity))
 
 
 async def _add_identity(
@@ -359,12 +313,8 @@ async def _add_identity(
         raise sql_error("55000", f"{named} is already an identity column")
     if column.default is not None:
         raise sql_error("55000", f"{named} already has a default value")
-    sequence_id = await c.new_ids(1)
-    column, sequence = add_sequence(
-        c, table.name, table.schema_id, column, sequence_id, table.id, set(), action.options
-    )
-    c.apply([sequence])
-    return with_column(table, msgspec.structs.replace(column, identity=action.identity))
+    column = await _with_sequence(c, table, column, action.options)
+    return with_column(table, replace(column, identity=action.identity))
 
 
 async def drop_expression(c: DdlContext, table: TableDesc, action: ast.DropExpression) -> TableDesc:
@@ -375,4 +325,4 @@ async def drop_expression(c: DdlContext, table: TableDesc, action: ast.DropExpre
             raise sql_error("55000", message)
         c.note(f"{message}, skipping")
         return table
-    return with_column(table, msgspec.structs.replace(column, generated=None))
+    return with_column(table, replace(column, generated=None))

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, undefined_column
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.rowtypes import stored_fields
@@ -14,7 +14,6 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
-from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.options import collation_oid, record
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
@@ -25,8 +24,7 @@ from txndb.sql.types.core import ROW_TYPES, element_of, format_type
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     c.needs("types", node.pos)
-    must_be_here(c.info, node.name)
-    name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name, "PERMANENT")
+    name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name)
     if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
         raise sql_error("42710", f'type "{name}" already exists')
     made = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, composite=True))
@@ -96,7 +94,7 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
         case ast.SetType(column=name) if name in columns:
             columns[name] = _attribute(c, columns[name].position, name, action)
         case ast.DropColumn(name=name) | ast.RenameColumn(old=name) | ast.SetType(column=name):
-            raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
+            raise undefined_column(found.name, name)
     return replace(found, columns=tuple(columns.values()))
 
 
@@ -132,7 +130,7 @@ def _refresh(c: DdlContext, table: TableDesc) -> None:
     if columns == table.columns:
         return
     c.check_no_pending_checks(table, "ALTER TABLE")
-    keyed = {position for index in (table.primary, *table.indexes) for position in index.columns}
+    keyed = {position for index in table.all_indexes for position in index.columns}
     for old, new in zip(table.columns, columns, strict=True):
         was, now = _shape(old), _shape(new)
         if was != now and (
@@ -142,5 +140,4 @@ def _refresh(c: DdlContext, table: TableDesc) -> None:
             raise FeatureNotSupportedError(
                 f'cannot alter type "{name}" because column "{table.name}.{old.name}" uses it'
             )
-    table = replace(table, columns=columns)
-    c.apply([table])
+    c.apply([replace(table, columns=columns)])

@@ -14,6 +14,7 @@ duplicate row that has no entry yet deletes the entry of the other row with that
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -39,7 +40,7 @@ class IndexBackfill:
     def __init__(self, c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
         self.table = table
         self._index = index
-        self._codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
+        self._codec = TableCodec(replace(table, indexes=(index,)))
         self._place_key = index_prefix(table.id, index.id)
         self._values = bind_index_columns(c, table, [index])
         self._rewrites_rows = not all(table.column_at(position).virtual for position in self._values)
@@ -49,11 +50,7 @@ class IndexBackfill:
         """Index the next batch of rows. Return the number of rows indexed so far, and whether the scan is done."""
         primary, txn = self._codec.primary, c.txn
         (stored,) = await txn.get([self._place_key], Lock.EXCLUSIVE)
-        place = (
-            BackfillCheckpoint(b"")
-            if stored is None
-            else msgspec.msgpack.decode(stored, type=BackfillCheckpoint)
-        )
+        place = msgspec.msgpack.decode(stored, type=BackfillCheckpoint) if stored else BackfillCheckpoint(b"")
         if not place.key.startswith(primary.prefix):  # first step, or the table was rewritten
             place = BackfillCheckpoint(primary.start)
         lock = Lock.EXCLUSIVE if self._rewrites_rows else Lock.SHARED
@@ -64,11 +61,9 @@ class IndexBackfill:
         if self._rewrites_rows:
             _put(c, [(self._codec.key_of(row), self._codec.encode(row)) for row in rows])
         await self._write(c, rows)
-        txn.put(
-            self._place_key,
-            msgspec.msgpack.encode(BackfillCheckpoint(pairs[-1][0] + b"\0", place.rows + len(rows))),
-        )
-        return place.rows + len(rows), False
+        place = BackfillCheckpoint(pairs[-1][0] + b"\0", place.rows + len(rows))
+        txn.put(self._place_key, msgspec.msgpack.encode(place))
+        return place.rows, False
 
     async def _write(self, c: DdlContext, rows: list[Row]) -> None:
         codec = self._codec
@@ -88,9 +83,8 @@ class IndexBackfill:
             return True
         codec, index = self._codec, self._codec.secondary[0]
         lacking = 0
-        if (
-            codec.index_values
-        ):  # each row of the index has its values, even if another row has deleted its entry
+        # Each row of the index has its values, even if another row has deleted its entry.
+        if codec.index_values:
             async for pairs in view.scan(codec.index_values[0].prefix, index.start):
                 lacking += len(pairs)
         else:
@@ -106,9 +100,7 @@ class IndexBackfill:
         """Delete the checkpoint. If `complete`, mark the index valid. Otherwise the backfill starts over."""
         c.txn.delete(self._place_key)
         if complete:
-            valid = msgspec.structs.replace(self._index, valid=True)
-            indexes = tuple(valid if one.id == valid.id else one for one in self.table.indexes)
-            c.apply([msgspec.structs.replace(self.table, indexes=indexes)])
+            c.apply([self.table.with_index(replace(self._index, valid=True))])
 
 
 def _put(c: DdlContext, writes: list[tuple[bytes, bytes]]) -> None:

@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
-import msgspec
+from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder.restorer import restore
-from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import CheckDesc, IndexDesc, TableDesc, is_rowid
+from txndb.sql.catalog.dependencies import Address, Part
+from txndb.sql.catalog.descriptors import CheckDesc, ForeignKeyDesc, IndexDesc, TableDesc, is_rowid
 from txndb.sql.ddl.backfill import backfill_index, each_row, rewrite_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
     check_columns,
     check_name,
-    check_name_free,
     choose_name,
     constraint_name,
-    constraint_names,
     key_index,
+    refuse_constraint_name,
     refuse_forms,
 )
 from txndb.sql.ddl.definitions import define_check, row_binder, unlocated
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.exclusions import add_exclusion
 from txndb.sql.ddl.foreign_keys import DEFERRALS, add_foreign_key, test_rows
-from txndb.sql.executor.codegen import Batch, Codegen, Row
+from txndb.sql.ddl.index_columns import row_codegen
+from txndb.sql.ddl.lookup import column_of
+from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 
@@ -52,9 +53,7 @@ async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstra
 def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple[int, ...]:
     positions: list[int] = []
     for name in node.columns:
-        column = table.column(name)
-        if column is None or column.hidden:
-            raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
+        column = column_of(table, name)
         if column.position in positions:
             kind = "primary key" if isinstance(node, ast.PrimaryKey) else "unique"
             raise sql_error("42701", f'column "{name}" appears twice in {kind} constraint', position=node.pos)
@@ -62,18 +61,12 @@ def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple
     return tuple(positions)
 
 
-def _refuse_taken(table: TableDesc, name: str) -> None:
-    """Raise 42710 if the table has a constraint with this name."""
-    if name in constraint_names(table):
-        raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
-
-
 def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
     """Choose or check the name of a new key. It must be free among relations and the table's constraints."""
     if given is None:
-        return choose_name(c, table.schema_id, parts, suffix, constraint_names(table))
-    check_name_free(c, table.schema_id, given, set())
-    _refuse_taken(table, given)
+        return choose_name(c, table.schema_id, parts, suffix, table.constraint_names)
+    c.check_name_free(table.schema_id, given)
+    refuse_constraint_name(table, given)
     return given
 
 
@@ -93,23 +86,21 @@ def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uni
         raise sql_error("55000", message, position=node.pos)
     if not found.valid:
         raise sql_error("55000", f'index "{found.name}" is not valid', position=node.pos)
+    detail = "Cannot create a primary key or unique constraint using such an index."
     if not found.unique:
-        detail = "Cannot create a primary key or unique constraint using such an index."
         raise sql_error("42809", f'"{found.name}" is not a unique index', detail=detail, position=node.pos)
     if found.where >= 0 or any(table.column_at(position).hidden for position in found.columns):
-        detail = "Cannot create a primary key or unique constraint using such an index."
         what = "is a partial index" if found.where >= 0 else "contains expressions"
         raise sql_error("42809", f'index "{found.name}" {what}', detail=detail, position=node.pos)
     if any(found.descending):
-        detail = "Cannot create a primary key or unique constraint using such an index."
         message = f'index "{found.name}" column number 1 does not have default sorting behavior'
         raise sql_error("42809", message, detail=detail, position=node.pos)
     if node.name is not None and node.name != found.name:
-        check_name_free(c, table.schema_id, node.name, set())
+        c.check_name_free(table.schema_id, node.name)
         c.note(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{found.name}" to "{node.name}"')
     name = node.name or found.name
-    _refuse_taken(table, name)
-    return msgspec.structs.replace(found, name=name, constraint=True)
+    refuse_constraint_name(table, name)
+    return replace(found, name=name, constraint=True)
 
 
 async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey) -> TableDesc:
@@ -126,49 +117,43 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     else:
         positions = _key_positions(table, node)
         name = _key_name(c, table, node.name, [table.name], "pkey")
-    first = await c.new_ids(1 + len(indexes))
-    primary = key_index(c, first, name, positions, node)
+    primary = key_index(c, 0, name, positions, node)
     if node.using_index is not None:
-        primary = msgspec.structs.replace(primary, recorded=given.recorded)
+        primary = replace(primary, recorded=given.recorded)
     columns = tuple(
-        msgspec.structs.replace(col, not_null=True) if col.position in positions else col
+        replace(col, not_null=True) if col.position in positions else col
         for col in table.columns
         if not is_rowid(col)
     )
-    indexes = tuple(msgspec.structs.replace(index, id=first + i) for i, index in enumerate(indexes, 1))
-    changed = msgspec.structs.replace(
-        table, columns=columns, primary=primary, has_primary_key=True, indexes=indexes
-    )
+    changed = replace(table, columns=columns, primary=primary, has_primary_key=True, indexes=indexes)
+    changed = await c.with_new_index_ids(changed)
     await rewrite_table(c, table, changed)
-    for index in (table.primary, *table.indexes):
-        c.discard(table, index)
     return changed
 
 
 async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> TableDesc:
     if node.using_index is not None:
-        given = _given_index(c, table, node)
-        return table.with_index(given)
+        return table.with_index(_given_index(c, table, node))
     positions = _key_positions(table, node)
     name = _key_name(c, table, node.name, [table.name, *node.columns], "key")
     index = key_index(c, await c.new_ids(1), name, positions, node)
     await backfill_index(c, table, index)
-    return msgspec.structs.replace(table, indexes=(*table.indexes, index))
+    return replace(table, indexes=(*table.indexes, index))
 
 
 async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableDesc:
     if node.name is not None:
-        _refuse_taken(table, node.name)
+        refuse_constraint_name(table, node.name)
     names = [col.name for col in table.columns]
-    name = node.name or check_name(table.name, check_columns(node.expr, names), constraint_names(table))
+    name = node.name or check_name(table.name, check_columns(node.expr, names), table.constraint_names)
     with unlocated():
         check = CheckDesc(name, define_check(c.statement(), table, node.expr), no_inherit=node.no_inherit)
     if node.valid:
-        await _test_check(c, table, check, violation_of(c, table, check))
+        await _test_check(c, table, check)
     else:
         c.needs("constraints that are NOT VALID", node.pos)
-        check = msgspec.structs.replace(check, valid=False)
-    return msgspec.structs.replace(table, checks=(*table.checks, check))
+        check = replace(check, valid=False)
+    return replace(table, checks=(*table.checks, check))
 
 
 def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
@@ -176,7 +161,7 @@ def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
     condition = row_binder(c.statement(), table).bind_condition(
         restore(c.catalog, check.expression, table), "CHECK"
     )
-    gen = Codegen({col.position: col.position for col in table.columns}, 0)
+    gen = row_codegen(table)
     made: Batch = gen.function("rows, p, ctx", f"[r for r in rows if {gen.falsity(condition)}]")
     return made
 
@@ -192,7 +177,9 @@ def violated(table: TableDesc, check: CheckDesc) -> Exception:
     )
 
 
-async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc, violating: Batch) -> None:
+async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc) -> None:
+    violating = violation_of(c, table, check)
+
     async def look(rows: list[Row]) -> None:
         if await c.x.call(violating, rows):
             raise violated(table, check)
@@ -203,90 +190,56 @@ async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc, violati
 # --- VALIDATE, ALTER, RENAME
 
 
-def _refuse_missing(table: TableDesc, name: str, message: str, *, word: str = "of relation") -> None:
-    """Raise the error for a constraint that is of the wrong kind or does not exist."""
-    if name in constraint_names(table):
-        raise sql_error("42809", f'constraint "{name}" of relation "{table.name}" is not a {message}')
-    raise sql_error("42704", f'constraint "{name}" {word} "{table.name}" does not exist')
+def _unfit(table: TableDesc, name: str, kind: str) -> SqlError:
+    """Return the error for a constraint that is of the wrong kind or does not exist."""
+    if name in table.constraint_names:
+        return sql_error(
+            "42809", f'constraint "{name}" of relation "{table.name}" is not a {kind} constraint'
+        )
+    return sql_error("42704", f'constraint "{name}" of relation "{table.name}" does not exist')
 
 
 async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.ValidateConstraint) -> TableDesc:
-    for key in table.foreign_keys:
-        if key.name == action.name:
-            if key.valid:
-                return table
-            await test_rows(c, table, key)
-            valid = msgspec.structs.replace(key, valid=True)
-            keys = tuple(valid if one is key else one for one in table.foreign_keys)
-            return msgspec.structs.replace(table, foreign_keys=keys)
-    for check in table.checks:
-        if check.name == action.name:
-            if check.valid:
-                return table
-            await _test_check(c, table, check, violation_of(c, table, check))
-            tested = msgspec.structs.replace(check, valid=True)
-            checks = tuple(tested if one is check else one for one in table.checks)
-            return msgspec.structs.replace(table, checks=checks)
-    _refuse_missing(table, action.name, "foreign key or check constraint")
-    return table
+    constraints: list[ForeignKeyDesc | CheckDesc] = [*table.foreign_keys, *table.checks]
+    found = next((one for one in constraints if one.name == action.name), None)
+    if found is None:
+        raise _unfit(table, action.name, "foreign key or check")
+    if found.valid:
+        return table
+    await (_test_check(c, table, found) if isinstance(found, CheckDesc) else test_rows(c, table, found))
+    return table.with_constraint(action.name, valid=True)
 
 
 async def alter_constraint(c: DdlContext, table: TableDesc, action: ast.AlterConstraint) -> TableDesc:
     """Run ALTER CONSTRAINT, which changes whether a foreign key is deferred."""
-    for key in table.foreign_keys:
-        if key.name == action.name:
-            changed = msgspec.structs.replace(key, deferral=DEFERRALS[action.deferral])
-            keys = tuple(changed if one is key else one for one in table.foreign_keys)
-            return msgspec.structs.replace(table, foreign_keys=keys)
-    _refuse_missing(table, action.name, "foreign key constraint")
-    return table
+    if not any(key.name == action.name for key in table.foreign_keys):
+        raise _unfit(table, action.name, "foreign key")
+    return table.with_constraint(action.name, deferral=DEFERRALS[action.deferral])
 
 
 async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameConstraint) -> TableDesc:
     """Rename a constraint, and the index that implements it."""
-    if action.old not in constraint_names(table):
+    if action.old not in table.constraint_names:
         raise sql_error("42704", f'constraint "{action.old}" for table "{table.name}" does not exist')
-    for index in (table.primary, *table.indexes):
+    for index in table.all_indexes:
         if index.name == action.old and index.constraint:
-            check_name_free(c, table.schema_id, action.new, set())
-            return table.with_index(msgspec.structs.replace(index, name=action.new))
-    _refuse_taken(table, action.new)
+            c.check_name_free(table.schema_id, action.new)
+            return table.with_index(replace(index, name=action.new))
+    refuse_constraint_name(table, action.new)
 
-    return msgspec.structs.replace(
-        table,
-        checks=tuple(
-            msgspec.structs.replace(one, name=action.new) if one.name == action.old else one
-            for one in table.checks
-        ),
-        foreign_keys=tuple(
-            msgspec.structs.replace(one, name=action.new) if one.name == action.old else one
-            for one in table.foreign_keys
-        ),
-    )
+    return table.with_constraint(action.old, name=action.new)
 
 
 # --- DROP
 
 
-def current_table(c: DdlContext, table: TableDesc) -> TableDesc:
-    """Return the table's current descriptor, which a change to other objects may have replaced."""
-    found = c.catalog.by_id(table.id)
-    assert isinstance(found, TableDesc)
-    return found
-
-
 async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConstraint) -> TableDesc:
-    found = [
-        Address(table.id, "foreign key", key.id) for key in table.foreign_keys if key.name == action.name
-    ]
-    found += [
-        Address(table.id, "index", i.id)
-        for i in table.named_indexes
-        if i.name == action.name and i.constraint
-    ]
-    found += [Address(table.id, "check", check.name) for check in table.checks if check.name == action.name]
-    if found:
-        await drop_objects(c, found[:1], cascade=action.cascade)
-        return current_table(c, table)
+    parts: list[tuple[Part, str, object]] = [("foreign key", key.name, key.id) for key in table.foreign_keys]
+    parts += [("index", index.name, index.id) for index in table.named_indexes if index.constraint]
+    parts += [("check", check.name, check.name) for check in table.checks]
+    for part, name, key in parts:
+        if name == action.name:
+            await drop_objects(c, [Address(table.id, part, key)], cascade=action.cascade)
+            return c.current(table)
     c.missing("42704", f'constraint "{action.name}" of relation "{table.name}"', action.if_exists)
     return table

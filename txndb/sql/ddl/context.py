@@ -8,20 +8,33 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import Owned, new_acl
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, IndexDesc, TableDesc
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.descriptors import (
+    ROOT_ROLE_ID,
+    DatabaseDesc,
+    Descriptor,
+    IndexDesc,
+    SchemaDesc,
+    TableDesc,
+)
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import IdAllocator, garbage_key, write_changes
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
+from txndb.sql.ddl.lookup import place_of
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.parse import ast
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import KV, Txn
 from txndb.versions import Since
@@ -29,37 +42,30 @@ from txndb.versions import Since
 T = TypeVar("T", bound=Owned)
 
 
+@dataclass(eq=False)
 class DdlContext:
     """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
 
-    def __init__(
-        self,
-        kv: KV,
-        ids: IdAllocator,
-        txn: Txn,
-        x: ExecContext,
-        info: SessionInfo,
-        virtual: VirtualSchemas,
-        env: Any,
-    ) -> None:
-        self.kv = kv
-        self._ids = ids
-        self.txn = txn
-        self.x = x
-        self.info = info
-        self.virtual = virtual
-        self.env = env
-        self.catalog: Catalog = x.catalog
-        self.changed = False
-        self.variables: Any = None
-        """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
-        self.param_types: Sequence[SqlType | None] = ()
-        self.notices: list[tuple[str, str, str]] = []
-        self.cascaded: list[str] = []
-        """The objects that CASCADE dropped. One NOTICE reports them at the end."""
-        self.garbage: list[tuple[int, int]] = []
-        self.unbuilt: list[tuple[int, int]] = []
-        """The (table id, index id) of each index to backfill after the commit."""
+    kv: KV
+    _ids: IdAllocator
+    txn: Txn
+    x: ExecContext
+    info: SessionInfo
+    virtual: VirtualSchemas
+    env: EvalContext
+    changed: bool = False
+    variables: Any = None
+    """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
+    param_types: Sequence[SqlType | None] = ()
+    notices: list[tuple[str, str, str]] = field(default_factory=list)
+    cascaded: list[str] = field(default_factory=list)
+    """The objects that CASCADE dropped. One NOTICE reports them at the end."""
+    garbage: list[tuple[int, int]] = field(default_factory=list)
+    unbuilt: list[tuple[int, int]] = field(default_factory=list)
+    """The (table id, index id) of each index to backfill after the commit."""
+
+    def __post_init__(self) -> None:
+        self.catalog: Catalog = self.x.catalog
 
     @property
     def acl_checker(self) -> AclChecker:
@@ -73,33 +79,70 @@ class DdlContext:
             raise sql_error("3D000", f'database "{self.info.database}" does not exist')
         return found
 
+    def find_database(self, name: str) -> DatabaseDesc:
+        found = self.catalog.database(name)
+        if found is None:
+            raise sql_error("3D000", f'database "{name}" does not exist')
+        return found
+
+    def find_schema(self, name: str) -> SchemaDesc:
+        found = self.catalog.schema(name, self.info.database_id)
+        if found is None:
+            raise sql_error("3F000", f'schema "{name}" does not exist')
+        return found
+
+    def relation(self, name: ast.Name) -> Relation | None:
+        return self.catalog.relation(*place_of(self.catalog, self.info, name))
+
+    def index(self, name: ast.Name) -> tuple[TableDesc, IndexDesc] | None:
+        return self.catalog.index(*place_of(self.catalog, self.info, name))
+
+    def current(self, table: TableDesc) -> TableDesc:
+        """Return the table's current descriptor, which a change to other objects may have replaced."""
+        return table_of(self.catalog, table.id)
+
+    def refuse_system_relation(self, name: ast.Name) -> None:
+        if self.virtual.find(name.schema or "pg_catalog", name.name) is not None:
+            raise sql_error("42501", f'permission denied: "{name.name}" is a system catalog')
+
+    def check_name_free(self, schema_id: int, name: str, if_not_exists: bool = False) -> bool:
+        """Return whether a new relation or index can have this name. If not, report that as `duplicate` does."""
+        if is_taken := self.catalog.name_taken(self.info.database_id, schema_id, name):
+            self.duplicate("42P07", f'relation "{name}"', if_not_exists)
+        return not is_taken
+
+    async def with_new_index_ids(self, table: TableDesc) -> TableDesc:
+        """Return the table with new ids for all its indexes, which are therefore empty."""
+        first = await self.new_ids(len(table.all_indexes))
+        primary, *others = (replace(index, id=first + at) for at, index in enumerate(table.all_indexes))
+        return replace(table, primary=primary, indexes=tuple(others))
+
     async def new_ids(self, count: int) -> int:
         """Allocate `count` consecutive object ids, and return the first."""
         return await self._ids.allocate(self.catalog, count)
 
     def owned(self, made: T, owner_id: int = 0) -> T:
         """Give a new object its owner, which defaults to the current user, and its initial privileges."""
-        made = msgspec.structs.replace(made, owner_id=owner_id or self.info.role_id)
-        if (
-            self.catalog.role_or_database(made.owner_id) is None
-        ):  # the look-up is tracked, so the role cannot be dropped concurrently (D9)
+        made = replace(made, owner_id=owner_id or self.info.role_id)
+        # The look-up is tracked, so the role cannot be dropped concurrently (rule D9).
+        if self.catalog.role_or_database(made.owner_id) is None:
             raise sql_error("42704", f'role "{self.info.user}" does not exist')
-        return msgspec.structs.replace(made, acl=new_acl(self.database, made))
+        return replace(made, acl=new_acl(self.database, made))
 
     @contextmanager
     def maintaining(self, table: TableDesc) -> Iterator[None]:
         """Run functions as the table's owner, while names still resolve as they do for the current user."""
-        shared, self.info = self.info, msgspec.structs.replace(self.info)
+        shared, self.info = self.info, replace(self.info)
         try:
             with routines_of(self.env).call_stack.maintaining(self.catalog, table.owner_id):
                 yield
         finally:
             self.info = shared
 
-    def inspecting(self, catalog: Catalog | None = None) -> BindContext:
+    def inspecting(self) -> BindContext:
         """Return a context that binds a stored definition as root, without row-level security policies."""
-        info = msgspec.structs.replace(self.info, role_id=ROOT_ROLE_ID)
-        made = BindContext(catalog or self.catalog, info, self.virtual, [], self.env)
+        info = replace(self.info, role_id=ROOT_ROLE_ID)
+        made = BindContext(self.catalog, info, self.virtual, [], self.env)
         made.required_privileges.with_policies = False
         return made
 
@@ -136,10 +179,11 @@ class DdlContext:
         self.catalog.name_types(self.x.catalog)
         self.changed = True
 
-    def discard(self, table: TableDesc, index: IndexDesc) -> None:
-        """Mark the data of an index as garbage, because no descriptor names it any more."""
-        self.txn.put(garbage_key(table.id, index.id), b"\x01")
-        self.garbage.append((table.id, index.id))
+    def discard(self, table: TableDesc, *indexes: IndexDesc) -> None:
+        """Mark the data of indexes as garbage, because no descriptor names it any more."""
+        for index in indexes:
+            self.txn.put(garbage_key(table.id, index.id), b"\x01")
+            self.garbage.append((table.id, index.id))
 
     def note(self, message: str, code: str = "00000") -> None:
         self.notices.append(("NOTICE", code, message))
@@ -149,6 +193,12 @@ class DdlContext:
         if not if_exists:
             raise sql_error(code, f"{what} does not exist")
         self.note(f"{what} does not exist, skipping")
+
+    def duplicate(self, code: str, what: str, if_not_exists: bool) -> None:
+        """Report that an object already exists: by a notice with IF NOT EXISTS, and otherwise by an error."""
+        if not if_not_exists:
+            raise sql_error(code, f"{what} already exists")
+        self.note(f"{what} already exists, skipping", code)
 
     def warn(self, message: str, code: str = "01000") -> None:
         self.notices.append(("WARNING", code, message))

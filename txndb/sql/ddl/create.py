@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from itertools import count
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
@@ -23,48 +22,41 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     ViewDesc,
     copied,
-    rowid_name,
+    rowid_key,
 )
+from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.ddl.index_columns import move_index_columns
-from txndb.sql.ddl.lookup import find_table, must_be_here, schema_id_of
+from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_collation, with_persistence, with_storage
 from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
-from txndb.sql.ddl.sequences import with_options
+from txndb.sql.ddl.sequences import LIMITS, with_options
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.types.core import (
-    DEFINITIONS,
-    INT2,
-    INT4,
-    INT8,
-    INTEGER_OIDS,
-    USER_TYPES,
-    SqlType,
-)
+from txndb.sql.types.core import DEFINITIONS, INT2, INT4, INT8, INTEGER_OIDS, USER_TYPES, SqlType
 from txndb.versions import Since
 
 NAME_BYTES_MAX = 63
 SERIAL = {"serial": INT4.oid, "bigserial": INT8.oid, "smallserial": INT2.oid}
 SERIAL |= {f"serial{one.length}": one.oid for one in (INT2, INT4, INT8)}
-_SYSTEM_COLUMNS = frozenset(SYSTEM_COLUMNS)
 _UNPLACED = 1 << 30
 
 
 class _TableBuilder:
     """A table under construction."""
 
-    def __init__(self, c: DdlContext, name: str, schema_id: int, table_id: int) -> None:
+    def __init__(self, c: DdlContext, name: str, schema_id: int, ids: Iterator[int]) -> None:
         self.c = c
         self.name = name
         self.schema_id = schema_id
-        self.id = table_id
+        self.ids = ids
+        self.id = next(ids)
         self.columns: list[ColumnDesc] = []
         self.index_columns: list[ColumnDesc] = []
         """The hidden columns of copied indexes. Their positions start at `_UNPLACED` until all others are known."""
@@ -79,19 +71,24 @@ class _TableBuilder:
         """Merge in the parents' columns, which come before the table's own."""
         self.columns = merged_columns(self.c, parents, self.columns)
         places = {column.sequence_id: column.position for column in self.columns}
-        self.sequences = [
-            msgspec.structs.replace(one, owner_position=places[one.id]) for one in self.sequences
-        ]
+        self.sequences = [replace(one, owner_position=places[one.id]) for one in self.sequences]
+
+    def with_sequence(self, column: ColumnDesc, options: ast.SequenceOptions | None = None) -> ColumnDesc:
+        column, sequence = add_sequence(self.c, self, column, next(self.ids), self.taken, options)
+        self.sequences.append(sequence)
+        return column
+
+    def refuse_column_name(self, name: str) -> None:
+        if any(column.name == name for column in self.columns):
+            raise sql_error("42701", f'column "{name}" specified more than once')
 
     def copy_position(self, source: TableDesc, position: int) -> int:
         """Return the position here of a column that an index of `source` uses, and copy it if it is hidden."""
         column = source.column_at(position)
         if not column.hidden:
             return self.position(column.name)
-        position, draft = (
-            _UNPLACED + len(self.index_columns),
-            draft_of(self.c.catalog, column.generated, source),
-        )
+        position = _UNPLACED + len(self.index_columns)
+        draft = draft_of(self.c.catalog, column.generated, source)
         virtual = self.c.kv.version_in_use >= Since.VIRTUAL_INDEX_COLUMNS
         self.index_columns.append(replace(column, position=position, generated=draft, virtual=virtual))
         return position
@@ -105,89 +102,65 @@ class _TableBuilder:
 
 def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, taken: set[str]) -> str:
     """Generate a relation name as PostgreSQL does: table_column_suffix, with a number if that is taken."""
-    name = _numbered(
-        parts,
-        suffix,
-        lambda name: name in taken or c.catalog.name_taken(c.info.database_id, schema_id, name),
-    )
+    here = c.info.database_id
+    name = _numbered(parts, suffix, lambda name: name in taken or c.catalog.name_taken(here, schema_id, name))
     taken.add(name)
     return name
 
 
-def constraint_names(table: TableDesc) -> set[str]:
-    keys = (table.primary, *table.indexes) if table.has_primary_key else table.indexes
-    return {
-        *(index.name for index in keys if index.constraint),
-        *(check.name for check in table.checks),
-        *(key.name for key in table.foreign_keys),
-    }
-
-
 def constraint_name(table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
     """Return the given or a generated name for a constraint without an index. Raise 42710 if it is taken."""
-    taken = constraint_names(table)
     if given is None:
-        return _numbered(parts, suffix, taken.__contains__)
-    if given in taken:
-        raise sql_error("42710", f'constraint "{given}" for relation "{table.name}" already exists')
+        return _numbered(parts, suffix, table.constraint_names.__contains__)
+    refuse_constraint_name(table, given)
     return given
 
 
+def refuse_constraint_name(table: TableDesc, name: str) -> None:
+    """Raise 42710 if the table has a constraint with this name."""
+    if name in table.constraint_names:
+        raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
+
+
 def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
-    base = "_".join(parts)
-    number = 0
-    while True:
-        tail = f"_{suffix}{number or ''}"
-        name = base.encode()[: NAME_BYTES_MAX - len(tail)].decode(errors="ignore") + tail
-        if not is_taken(name):
-            return name
-        number += 1
-
-
-def check_name_free(c: DdlContext, schema_id: int, name: str, taken: set[str]) -> None:
-    """Add a relation name to `taken`, or raise 42P07 if it is in use."""
-    if name in taken or c.catalog.name_taken(c.info.database_id, schema_id, name):
-        raise sql_error("42P07", f'relation "{name}" already exists')
-    taken.add(name)
+    base, tails = "_".join(parts).encode(), (f"_{suffix}{number or ''}" for number in count())
+    names = (base[: NAME_BYTES_MAX - len(tail)].decode(errors="ignore") + tail for tail in tails)
+    return next(name for name in names if not is_taken(name))
 
 
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     if node.on_commit and node.persistence != "TEMPORARY":
         raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
-    must_be_here(c.info, node.name)
     schema_id = await schema_for(c, node.name, node.persistence)
     name = node.name.name
-    if node.if_not_exists and c.catalog.name_taken(c.info.database_id, schema_id, name):
-        c.note(f'relation "{name}" already exists, skipping', "42P07")
+    if node.if_not_exists and not c.check_name_free(schema_id, name, True):
         return "CREATE TABLE"
     sources = [(like, _like_source(c, like.table)) for like in node.likes]
-    count = 2 + len(node.columns) * 3 + len(node.constraints)
-    count += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
-    first = await c.new_ids(count)
-    ids = iter(range(first, first + count))
-    table = _TableBuilder(c, name, schema_id, next(ids))
+    wanted = 2 + len(node.columns) * 3 + len(node.constraints)
+    wanted += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
+    first = await c.new_ids(wanted)
+    table = _TableBuilder(c, name, schema_id, iter(range(first, first + wanted)))
     for at in range(len(node.columns) + 1):
         for like, source in sources:
             if like.place == at:
-                _copy_columns(table, like, source, ids)
+                _copy_columns(table, like, source)
         if at < len(node.columns):
-            _add_column(table, node.columns[at], ids)
+            _add_column(table, node.columns[at])
     if parents := named_parents(c, node):
         table.inherit(parents)
     for like, source in sources:
-        _copy_constraints(table, like, source, ids)
+        _copy_constraints(table, like, source)
     for column in node.columns:
-        for constraint in column.constraints:
-            _column_constraint(table, column, constraint, ids)
+        for constraint in table_constraints(column):
+            _add_constraint(table, constraint, [column.name])
     for constraint in node.constraints:
-        _table_constraint(table, constraint, ids)
-    if c.catalog.name_taken(c.info.database_id, schema_id, name):
-        raise sql_error("42P07", f'relation "{name}" already exists')
+        _add_constraint(table, constraint, [])
+    c.check_name_free(schema_id, name)
     keys = {index.name for index in (table.primary, *table.indexes) if index is not None}
     for check in table.checks:
         if check.name in keys:
             raise sql_error("42710", f'constraint "{check.name}" for relation "{name}" already exists')
-    made = with_persistence(c, _finish(table, next(ids)), node.persistence)
+    made = with_persistence(c, _finish(table), node.persistence)
     c.apply([made, *(with_persistence(c, one, node.persistence) for one in table.sequences)])
     made = with_drafts_defined(c, made)
     if node.partition_by is not None:
@@ -196,7 +169,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         c.apply([made := with_storage(c, made, node.storage)])
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
-        made = await add_foreign_key(c, made, key, key_name, next(ids), empty=True)
+        made = await add_foreign_key(c, made, key, key_name, next(table.ids), empty=True)
     await join_parents(c, made, node, parents)
     return "CREATE TABLE"
 
@@ -231,10 +204,9 @@ def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, i
 
 
 def _check_identity(
-    definition: ast.ColumnDef, table: str, node: ast.Generated, type_oid: int, *, serial: bool, repeated: bool
+    definition: ast.ColumnDef, of: str, node: ast.Generated, type_oid: int, *, serial: bool, repeated: bool
 ) -> None:
     """Reject an identity column that is not an integer, or that has a default or a second identity clause."""
-    of = f'column "{definition.name}" of table "{table}"'
     if repeated:
         raise sql_error("42601", f"multiple identity specifications for {of}", position=node.pos)
     if serial or any(isinstance(one, ast.DefaultValue) for one in definition.constraints):
@@ -247,25 +219,21 @@ def _check_identity(
 def make_column(
     c: DdlContext, table_name: str, definition: ast.ColumnDef, position: int
 ) -> tuple[ColumnDesc, bool]:
-    """Return a column's descriptor without its default, and whether the column needs a sequence."""
-    if definition.name in _SYSTEM_COLUMNS:
+    """Return a column's descriptor with drafts of its expressions, and whether the column needs a sequence."""
+    if definition.name in SYSTEM_COLUMNS:
         raise sql_error("42701", f'column name "{definition.name}" conflicts with a system column name')
     if definition.name == ROWID:
         c.needs("a column called rowid", definition.pos)
     oid, typmod, serial, domain_id = type_of_column(c, definition.type)
-    not_null = serial
+    not_null, of = serial, f'column "{definition.name}" of table "{table_name}"'
     said: bool | None = None
     identity = ""
     generated: Draft | None = None
     for constraint in definition.constraints:
         if isinstance(constraint, ast.NotNull):
             if (said is not None and said is constraint.negated) or (serial and constraint.negated):
-                raise sql_error(
-                    "42601",
-                    f'conflicting NULL/NOT NULL declarations for column "{definition.name}" '
-                    f'of table "{table_name}"',
-                    position=0 if serial else constraint.pos,
-                )
+                message = f"conflicting NULL/NOT NULL declarations for {of}"
+                raise sql_error("42601", message, position=0 if serial else constraint.pos)
             said = not constraint.negated
             not_null = not_null or said
         elif isinstance(constraint, ast.Generated):
@@ -273,11 +241,11 @@ def make_column(
                 c.needs("generated columns", constraint.pos)
                 generated = Draft(constraint.expr)
                 continue
-            _check_identity(definition, table_name, constraint, oid, serial=serial, repeated=bool(identity))
+            _check_identity(definition, of, constraint, oid, serial=serial, repeated=bool(identity))
             serial = not_null = True
             identity = "a" if constraint.always else "d"
     if generated is not None:
-        _check_generated(definition, table_name, serial=serial, identity=bool(identity))
+        _check_generated(definition, of, serial=serial, identity=bool(identity))
     made = ColumnDesc(
         position,
         definition.name,
@@ -289,10 +257,25 @@ def make_column(
         domain_id=domain_id,
         fields=stored_fields(c.catalog, oid),
     )
-    return with_collation(c, made, definition.collation), serial
+    made = with_collation(c, made, definition.collation)
+    for default in (one for one in definition.constraints if isinstance(one, ast.DefaultValue)):
+        if serial or made.default is not None:
+            message = f"multiple default values specified for {of}"
+            raise sql_error("42601", message, position=0 if serial else default.pos)
+        made = replace(made, default=Draft(default.expr))
+    return made, serial
 
 
-def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, identity: bool) -> None:
+def table_constraints(definition: ast.ColumnDef) -> Iterator[ast.Constraint]:
+    """Yield the keys and CHECKs of a column definition as constraints of its table."""
+    for one in definition.constraints:
+        if isinstance(one, ast.PrimaryKey | ast.Unique | ast.ForeignKey):
+            yield replace(one, columns=(definition.name,))
+        elif isinstance(one, ast.Check):
+            yield one
+
+
+def _check_generated(definition: ast.ColumnDef, of: str, *, serial: bool, identity: bool) -> None:
     """Raise 42601 for a generated column that also has a default or an identity."""
     place = next(one.pos for one in definition.constraints if isinstance(one, ast.Generated) and one.expr)
     what = "identity" if identity else "default" if serial else ""
@@ -300,8 +283,7 @@ def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, ide
     if default is not None:
         what, place = "default", max(place, default.pos)
     if what:
-        message = f'both {what} and generation expression specified for column "{definition.name}"'
-        raise sql_error("42601", f'{message} of table "{table}"', position=place)
+        raise sql_error("42601", f"both {what} and generation expression specified for {of}", position=place)
 
 
 def identity_options(definition: ast.ColumnDef) -> ast.SequenceOptions | None:
@@ -311,74 +293,38 @@ def identity_options(definition: ast.ColumnDef) -> ast.SequenceOptions | None:
 
 def add_sequence(
     c: DdlContext,
-    table_name: str,
-    schema_id: int,
+    table: TableDesc | _TableBuilder,
     column: ColumnDesc,
     sequence_id: int,
-    table_id: int,
     taken: set[str],
-    options: ast.SequenceOptions | None = None,
+    options: ast.SequenceOptions | None,
 ) -> tuple[ColumnDesc, SequenceDesc]:
     """Build the sequence of a SERIAL or identity column. Return the column with its default, and the sequence."""
-    name = choose_name(c, schema_id, [table_name, column.name], "seq", taken)
+    name = choose_name(c, table.schema_id, [table.name, column.name], "seq", taken)
     if options is not None and options.name is not None:
         name = options.name.name
-        if c.catalog.name_taken(c.info.database_id, schema_id, name):
-            raise sql_error("42P07", f'relation "{name}" already exists')
-    limits = {21: 2**15 - 1, 23: 2**31 - 1}
-    sequence = c.owned(
-        SequenceDesc(
-            sequence_id,
-            c.info.database_id,
-            schema_id,
-            name,
-            column.type_oid,
-            max_value=limits.get(column.type_oid, 2**63 - 1),
-            owner_table_id=table_id,
-            owner_position=column.position,
-        )
+        c.check_name_free(table.schema_id, name)
+    made = c.owned(SequenceDesc(sequence_id, c.info.database_id, table.schema_id, name, column.type_oid))
+    made = replace(
+        made, max_value=LIMITS[column.type_oid], owner_table_id=table.id, owner_position=column.position
     )
-    if isinstance(table := c.catalog.descriptors.get(table_id), TableDesc):
-        sequence = replace(sequence, recorded=copied(table.recorded, "relpersistence"))
+    if isinstance(table, TableDesc):
+        made = replace(made, recorded=copied(table.recorded, "relpersistence"))
     if options is not None:
-        sequence = with_options(c, sequence, options, new=True)
-    return msgspec.structs.replace(
-        column, default=next_value(sequence_id), sequence_id=sequence_id, not_null=True
-    ), sequence
+        made = with_options(c, made, options, new=True)
+    return replace(column, default=next_value(sequence_id), sequence_id=sequence_id, not_null=True), made
 
 
-def _add_column(table: _TableBuilder, definition: ast.ColumnDef, ids: Any) -> None:
-    if any(c.name == definition.name for c in table.columns):
-        raise sql_error("42701", f'column "{definition.name}" specified more than once')
+def _add_column(table: _TableBuilder, definition: ast.ColumnDef) -> None:
+    table.refuse_column_name(definition.name)
     column, serial = make_column(table.c, table.name, definition, len(table.columns))
-    if serial:
-        column, sequence = add_sequence(
-            table.c,
-            table.name,
-            table.schema_id,
-            column,
-            next(ids),
-            table.id,
-            table.taken,
-            identity_options(definition),
-        )
-        table.sequences.append(sequence)
-    for constraint in definition.constraints:
-        if isinstance(constraint, ast.DefaultValue):
-            if column.default is not None:
-                raise sql_error(
-                    "42601",
-                    f'multiple default values specified for column "{column.name}" of table "{table.name}"',
-                    position=0 if serial else constraint.pos,
-                )
-            column = msgspec.structs.replace(column, default=Draft(constraint.expr))
-    table.columns.append(column)
+    table.columns.append(table.with_sequence(column, identity_options(definition)) if serial else column)
 
 
 def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     """Return the source of LIKE: a table, or the columns of a view or system relation described as a table."""
     columns: tuple[ColumnDesc, ...] | None = None
-    found = c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
+    found = c.relation(name)
     virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
     if found is not None:
         c.acl_checker.must_have(found, SELECT)
@@ -395,13 +341,10 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     return TableDesc(0, 0, 0, name.name, columns, len(columns), IndexDesc(0, "", (), ()), False)
 
 
-def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
+def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) -> None:
     """Copy the columns of a LIKE source, with the properties that INCLUDING selects."""
-    for found in source.columns:
-        if found.hidden:
-            continue
-        if any(c.name == found.name for c in table.columns):
-            raise sql_error("42701", f'column "{found.name}" specified more than once')
+    for found in visible_columns(source).values():
+        table.refuse_column_name(found.name)
         column = ColumnDesc(
             len(table.columns),
             found.name,
@@ -413,23 +356,17 @@ def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc, 
             recorded=copied(found.recorded, "attcollation", *(f"att{one.lower()}" for one in like.including)),
         )
         if found.generated is not None and "GENERATED" in like.including:
-            column = msgspec.structs.replace(
-                column, generated=draft_of(table.c.catalog, found.generated, source)
-            )
+            column = replace(column, generated=draft_of(table.c.catalog, found.generated, source))
         elif found.identity and "IDENTITY" in like.including:
-            column = msgspec.structs.replace(column, identity=found.identity)
-            column, sequence = add_sequence(
-                table.c, table.name, table.schema_id, column, next(ids), table.id, table.taken
-            )
-            table.sequences.append(sequence)
+            column = table.with_sequence(replace(column, identity=found.identity))
         elif found.default is not None and not found.identity and "DEFAULTS" in like.including:
-            column = msgspec.structs.replace(column, default=draft_of(table.c.catalog, found.default, source))
+            column = replace(column, default=draft_of(table.c.catalog, found.default, source))
         if "COMMENTS" in like.including:
-            column = msgspec.structs.replace(column, comment=found.comment)
+            column = replace(column, comment=found.comment)
         table.columns.append(column)
 
 
-def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
+def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) -> None:
     """Copy the CHECK constraints and indexes of a LIKE source, if INCLUDING selects them."""
     if "CONSTRAINTS" in like.including:
         table.checks += [
@@ -437,14 +374,14 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
         ]
     if "INDEXES" not in like.including:
         return
-    for index in (source.primary, *source.indexes) if source.has_primary_key else source.indexes:
+    for index in source.named_indexes:
         primary = index is source.primary
         names = [source.column_at(position).name for position in index.columns]
         suffix = "pkey" if primary else "key" if index.constraint else "idx"
         parts = [table.name] if primary else [table.name, *names]
-        made = msgspec.structs.replace(
+        made = replace(
             index,
-            id=next(ids),
+            id=next(table.ids),
             stable_id=0,
             parent_id=0,
             valid=True,
@@ -463,24 +400,13 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
             table.primary = made
 
 
-def _column_constraint(
-    table: _TableBuilder, definition: ast.ColumnDef, node: ast.Constraint, ids: Any
-) -> None:
+def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[str]) -> None:
+    """Add a constraint. `columns` has the column in whose definition it is written, if any."""
     match node:
         case ast.PrimaryKey() | ast.Unique():
-            _key(table, node, (definition.name,), ids)
+            _key(table, node)
         case ast.Check():
-            _check(table, node, [definition.name])
-        case ast.ForeignKey():
-            table.foreign_keys.append(msgspec.structs.replace(node, columns=(definition.name,)))
-
-
-def _table_constraint(table: _TableBuilder, node: ast.Constraint, ids: Any) -> None:
-    match node:
-        case ast.PrimaryKey() | ast.Unique():
-            _key(table, node, node.columns, ids)
-        case ast.Check():
-            _check(table, node, [])
+            _check(table, node, columns)
         case ast.ForeignKey():
             table.foreign_keys.append(node)
         case _:
@@ -502,7 +428,7 @@ def key_index(
     """Build the index of a PRIMARY KEY or UNIQUE constraint."""
     made = IndexDesc(index_id, name, positions, (False,) * len(positions), True, True)
     if isinstance(node, ast.Unique) and (node.deferral or not node.nulls_distinct):
-        made = msgspec.structs.replace(
+        made = replace(
             made,
             unique=not node.deferral,
             nulls_distinct=node.nulls_distinct,
@@ -511,10 +437,10 @@ def key_index(
     return with_storage(c, made, node.storage)
 
 
-def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique, columns: tuple[str, ...], ids: Any) -> None:
+def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:
     refuse_forms(table.c, node)
     name, at, primary = node.name, node.pos, isinstance(node, ast.PrimaryKey)
-    positions = tuple(table.position(column, at) for column in columns)
+    positions = tuple(table.position(column, at) for column in node.columns)
     if len(set(positions)) != len(positions):
         raise sql_error("42701", "a column appears twice in a key constraint", position=at)
     if primary and table.primary is not None:
@@ -522,16 +448,17 @@ def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique, columns: tuple
             "42P16", f'multiple primary keys for table "{table.name}" are not allowed', position=at
         )
     if name is None:
-        parts = [table.name] if primary else [table.name, *columns]
+        parts = [table.name] if primary else [table.name, *node.columns]
         name = choose_name(table.c, table.schema_id, parts, "pkey" if primary else "key", table.taken)
     else:
-        check_name_free(table.c, table.schema_id, name, table.taken)
-    index = key_index(table.c, next(ids), name, positions, node)
+        if name in table.taken:
+            raise sql_error("42P07", f'relation "{name}" already exists')
+        table.c.check_name_free(table.schema_id, name)
+        table.taken.add(name)
+    index = key_index(table.c, next(table.ids), name, positions, node)
     if primary:
         table.primary = index
-        table.columns = [
-            msgspec.structs.replace(c, not_null=True) if c.position in positions else c for c in table.columns
-        ]
+        table.columns = [replace(c, not_null=True) if c.position in positions else c for c in table.columns]
     else:
         table.indexes.append(index)
 
@@ -540,8 +467,7 @@ def _check(table: _TableBuilder, node: ast.Check, columns: list[str]) -> None:
     taken = {check.name for check in table.checks}
     name = node.name
     if name is None:
-        if not columns:
-            columns = check_columns(node.expr, [c.name for c in table.columns])
+        columns = columns or check_columns(node.expr, [c.name for c in table.columns])
         name = check_name(table.name, columns, taken)
     elif name in taken:
         raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
@@ -556,23 +482,15 @@ def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
 
 def check_name(table: str, columns: list[str], taken: set[str]) -> str:
     """Generate table_column_check or table_check, with a number if that name is taken."""
-    number = 0
-    while True:
-        name = "_".join([table, *columns, f"check{number or ''}"])
-        if name not in taken:
-            return name
-        number += 1
+    names = ("_".join([table, *columns, f"check{number or ''}"]) for number in count())
+    return next(name for name in names if name not in taken)
 
 
-def _finish(table: _TableBuilder, fallback_id: int) -> TableDesc:
-    columns = list(table.columns)
-    primary = table.primary
+def _finish(table: _TableBuilder) -> TableDesc:
+    columns, primary, spare_id = list(table.columns), table.primary, next(table.ids)
     if primary is None:
-        position = len(columns)
-        columns.append(
-            ColumnDesc(position, rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
-        )
-        primary = IndexDesc(fallback_id, f"{table.name}_rowid", (position,), (False,), True)
+        rowid, primary = rowid_key(table.name, columns, len(columns), spare_id)
+        columns.append(rowid)
     made = TableDesc(
         table.id,
         table.c.info.database_id,

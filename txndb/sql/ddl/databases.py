@@ -42,10 +42,8 @@ def _given(options: Sequence[ast.StorageParameter], known: frozenset[str]) -> di
 async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
     given = _given(node.options, _OPTIONS)
     if c.catalog.database(node.name) is not None:
-        if node.if_not_exists:
-            c.note(f'database "{node.name}" already exists, skipping', "42P04")
-            return "CREATE DATABASE"
-        raise sql_error("42P04", f'database "{node.name}" already exists')
+        c.duplicate("42P04", f'database "{node.name}"', node.if_not_exists)
+        return "CREATE DATABASE"
     role = find_role(c, given.get("owner", ""))
     c.acl_checker.must_be_member(role)
     template = c.catalog.database(name := given.get("template", "template1"))
@@ -64,12 +62,8 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
         c.warn(warning("definitions", "oid", "OID"))
     made = DatabaseDesc(await c.new_ids(1 + len(extensions)), node.name, role.id)
     c.apply([_with_access(c, _with_locale(c, made, given), given)])
-    c.apply(
-        [
-            replace(one, id=at, database_id=made.id, listed=False)
-            for at, one in enumerate(extensions, made.id + 1)
-        ]
-    )
+    numbered = enumerate(extensions, made.id + 1)
+    c.apply([replace(one, id=at, database_id=made.id, listed=False) for at, one in numbered])
     return "CREATE DATABASE"
 
 
@@ -121,9 +115,7 @@ async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     defaults = {"allow_connections": "true", "connection_limit": "-1", "is_template": "false"}
     given = _given(node.options, _ALTERABLE)
     given = {option.name: given.get(option.name, defaults[option.name]) for option in node.options}
-    database = c.catalog.database(node.name)
-    if database is None:
-        raise sql_error("3D000", f'database "{node.name}" does not exist')
+    database = c.find_database(node.name)
     c.acl_checker.must_own(database)
     if database.id == c.info.database_id and boolean(given.get("allow_connections", "")) is False:
         raise sql_error("22023", "cannot disallow connections for current database")

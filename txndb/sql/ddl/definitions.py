@@ -104,31 +104,31 @@ def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definitio
         st.resolver = None
 
 
-def _without_parameters(st: BindContext, syntax: T) -> T:
+def _define_closed(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definition:
+    """Define syntax that may use neither parameters nor variables."""
     for one in nodes_in(syntax):
         if isinstance(one, ast.Param):
             raise sql_error("42P02", f"there is no parameter ${one.index}", position=one.pos)
     st.variables = None
-    return syntax
+    return define(st, syntax, bind)
 
 
 def define_query(st: BindContext, query: ast.Query) -> Definition:
-    return define(st, _without_parameters(st, query), lambda q: QueryBinder(st).bind_query(q, Scope()))
+    return _define_closed(st, query, lambda q: QueryBinder(st).bind_query(q, Scope()))
 
 
 def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition:
     def bind(syntax: ast.Expr) -> None:
         value = bind_default(st, column, syntax)
-        if isinstance(value, CheckElements) and isinstance(
-            syntax, ast.Literal
-        ):  # reading an array checks its elements
+        # Reading an array checks its elements.
+        if isinstance(value, CheckElements) and isinstance(syntax, ast.Literal):
             try:
                 row_tuple(Codegen({}, 0), (value,))((), (), st.context)
             except SqlError as error:
                 error.position = syntax.pos
                 raise
 
-    return define(st, _without_parameters(st, expr), bind)
+    return _define_closed(st, expr, bind)
 
 
 def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.Expr) -> Definition:
@@ -137,7 +137,7 @@ def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.E
         if argument.type_oid not in resolve.POLYMORPHIC:
             coerce(st, value, type_by_oid(argument.type_oid), "a", position=syntax.pos)
 
-    return define(st, _without_parameters(st, expr), bind)
+    return _define_closed(st, expr, bind)
 
 
 def define_check(st: BindContext, owner: TableDesc | TypeDesc, expr: ast.Expr) -> Definition:
@@ -150,27 +150,27 @@ def define_check(st: BindContext, owner: TableDesc | TypeDesc, expr: ast.Expr) -
             binder = partial(ExprBinder, st, bind_query=no_rows, clause="check constraints")
             bind_check(st, syntax, base_type(owner), binder, Const(base_type(owner), None))
 
-    return define(st, _without_parameters(st, expr), bind)
+    return _define_closed(st, expr, bind)
 
 
 def define_over(st: BindContext, table: TableDesc, expr: ast.Expr, clause: str) -> Definition:
     """Define an expression over a table's row, for an index, a partition key or statistics."""
     binder = row_binder(st, table, clause)
     bind = partial(binder.bind_condition, what="WHERE") if clause == "index predicates" else binder.bind_known
-    return define(st, _without_parameters(st, expr), bind)
+    return _define_closed(st, expr, bind)
 
 
 def define_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Definition:
-    return define(st, _without_parameters(st, expr), partial(bind_generated, st, table, column))
+    return _define_closed(st, expr, partial(bind_generated, st, table, column))
 
 
 def define_policy(st: BindContext, table: TableDesc, expr: ast.Expr) -> Definition:
     binder, st.is_top = policy_binder(QueryBinder(st), table, make_scan(st, table, "").columns), False
-    return define(st, _without_parameters(st, expr), partial(binder.bind_condition, what="POLICY"))
+    return _define_closed(st, expr, partial(binder.bind_condition, what="POLICY"))
 
 
 def define_when(st: BindContext, table: TableDesc | ViewDesc, expr: ast.Expr) -> Definition:
-    return define(st, _without_parameters(st, expr), partial(bind_when, st, table))
+    return _define_closed(st, expr, partial(bind_when, st, table))
 
 
 def define_body(st: BindContext, function: FunctionDesc, text: str) -> Definition:

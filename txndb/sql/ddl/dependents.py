@@ -37,13 +37,9 @@ from txndb.sql.functions.extensions import EXTENSIONS
 
 
 def _key_of(part: Any) -> object:
-    return (
-        part.position
-        if isinstance(part, ColumnDesc)
-        else part.name
-        if isinstance(part, CheckDesc)
-        else part.id
-    )
+    if isinstance(part, ColumnDesc):
+        return part.position
+    return part.name if isinstance(part, CheckDesc) else part.id
 
 
 def _part_at(catalog: Catalog, address: Address) -> Any:
@@ -86,9 +82,8 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
             target = Address(found.id, "index", index and index.id)
         if target == address or (not address.part and target.object_id == found.id):
             yield edge
-    if (
-        isinstance(found, TableDesc) and not address.part
-    ):  # a key to a partitioned table needs all its partitions
+    # A key to a partitioned table needs all its partitions.
+    if isinstance(found, TableDesc) and not address.part:
         for above in ancestors_of(c.catalog, found):
             yield from (Edge(Address(t.id, "foreign key", key.id), address) for t, key in referring(c, above))
 
@@ -136,8 +131,7 @@ def _turn(c: DdlContext, address: Address) -> tuple[int, bool]:
 def _remove_object(c: DdlContext, found: Descriptor) -> None:
     if isinstance(found, TableDesc):
         c.check_no_pending_checks(found, "DROP TABLE")
-        for index in (found.primary, *found.indexes):
-            c.discard(found, index)
+        c.discard(found, *found.all_indexes)
         for parent in map(c.catalog.by_id, found.parent_ids):
             if isinstance(parent, TableDesc):
                 c.apply([without_child(parent, found.id)])

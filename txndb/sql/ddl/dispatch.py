@@ -85,29 +85,27 @@ def _by_syntax(*statements: DdlStatement[Any]) -> dict[type, DdlStatement[Any]]:
     return {statement.syntax: statement for statement in statements}
 
 
+def _owner_of(kind: str, field: str = "name") -> Callable[[DdlContext, Any], None]:
+    """Return the check that the user owns the object that a field of the statement names."""
+    return lambda c, node: must_own(c, kind, getattr(node, field))
+
+
 STATEMENTS: Final = _by_syntax(
     DdlStatement(ast.CreateTable, create_table_with_exclusions, "CREATE TABLE"),
     DdlStatement(CreateAggregate, create_aggregate),
-    DdlStatement(CreateStatistics, create_statistics, check=lambda c, node: must_own(c, "TABLE", node.table)),
+    DdlStatement(CreateStatistics, create_statistics, check=_owner_of("TABLE", "table")),
     DdlStatement(ChangeStatistics, change_statistics),
-    DdlStatement(ast.Reindex, indexes.reindex, check=lambda c, node: must_own(c, "TABLE", node.name)),
-    DdlStatement(
-        ast.CreateIndex,
-        indexes.create_index,
-        "CREATE INDEX",
-        check=lambda c, node: must_own(c, "TABLE", node.table),
-    ),
+    DdlStatement(ast.Reindex, indexes.reindex, check=_owner_of("TABLE")),
+    DdlStatement(ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of("TABLE", "table")),
     DdlStatement(
         ast.CreateDatabase, databases.create_database, "CREATE DATABASE", check=privileges.check_createdb
     ),
     DdlStatement(ast.AlterDatabase, databases.alter_database, "ALTER DATABASE"),
     DdlStatement(ast.Drop, drop.drop, "DROP"),
     DdlStatement(ast.Truncate, drop.truncate, "TRUNCATE TABLE"),
-    DdlStatement(
-        ast.AlterTable, alter_relation, "ALTER TABLE", check=lambda c, node: must_own(c, "TABLE", node.table)
-    ),
-    DdlStatement(AlterView, alter_view, check=lambda c, node: must_own(c, "TABLE", node.name)),
-    DdlStatement(AlterDomain, domains.alter_domain, check=lambda c, node: must_own(c, "TYPE", node.name)),
+    DdlStatement(ast.AlterTable, alter_relation, "ALTER TABLE", check=_owner_of("TABLE", "table")),
+    DdlStatement(AlterView, alter_view, check=_owner_of("TABLE")),
+    DdlStatement(AlterDomain, domains.alter_domain, check=_owner_of("TYPE")),
     DdlStatement(CreateComposite, create_composite),
     DdlStatement(AlterComposite, alter_composite),
     DdlStatement(CreateRoutine, create_routine),
@@ -120,35 +118,20 @@ STATEMENTS: Final = _by_syntax(
         ast.CreateExtension, extensions.create_extension, "CREATE EXTENSION", check=privileges.check_create
     ),
     DdlStatement(
-        ast.UpdateExtension,
-        extensions.update_extension,
-        "ALTER EXTENSION",
-        check=lambda c, node: must_own(c, "EXTENSION", node.name),
+        ast.UpdateExtension, extensions.update_extension, "ALTER EXTENSION", check=_owner_of("EXTENSION")
     ),
     DdlStatement(ast.CreateSchema, schemas.create_schema, "CREATE SCHEMA", check=privileges.check_create),
     DdlStatement(ast.Rename, schemas.rename, check=lambda c, node: must_own(c, node.kind, node.name)),
     DdlStatement(ast.Owner, schemas.alter_owner),
     DdlStatement(ast.Comment, schemas.comment, "COMMENT", check=privileges.check_comment),
     DdlStatement(ast.CreateSequence, sequences.create_sequence, "CREATE SEQUENCE"),
-    DdlStatement(
-        ast.AlterSequence,
-        sequences.alter_sequence,
-        "ALTER SEQUENCE",
-        check=lambda c, node: must_own(c, "TABLE", node.name),
-    ),
+    DdlStatement(ast.AlterSequence, sequences.alter_sequence, "ALTER SEQUENCE", check=_owner_of("TABLE")),
     DdlStatement(ast.CreateView, views.create_view, "CREATE VIEW"),
     DdlStatement(ast.CreateTableAs, views.create_table_as, "CREATE TABLE AS"),
-    DdlStatement(
-        ast.Refresh,
-        views.refresh,
-        "REFRESH MATERIALIZED VIEW",
-        check=lambda c, node: must_own(c, "TABLE", node.name),
-    ),
+    DdlStatement(ast.Refresh, views.refresh, "REFRESH MATERIALIZED VIEW", check=_owner_of("TABLE")),
     DdlStatement(ast.CreateEnum, types.create_enum, "CREATE TYPE"),
     DdlStatement(ast.CreateDomain, domains.create_domain, "CREATE DOMAIN"),
-    DdlStatement(
-        ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=lambda c, node: must_own(c, "TYPE", node.name)
-    ),
+    DdlStatement(ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=_owner_of("TYPE")),
     DdlStatement(CreateRole, roles.create_role),
     DdlStatement(AlterRole, roles.alter_role),
     DdlStatement(DropRole, roles.drop_role),
@@ -156,7 +139,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(Grant, grants.grant),
     DdlStatement(DefaultPrivileges, grants.default_privileges),
     DdlStatement(ChangeOwned, owned.change_owned),
-    DdlStatement(Policy, policies.change_policy, check=lambda c, node: must_own(c, "TABLE", node.table)),
+    DdlStatement(Policy, policies.change_policy, check=_owner_of("TABLE", "table")),
 )
 
 
@@ -202,7 +185,6 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
 
 async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
     before = context.catalog
-    node = schemas.as_general_rename(context, node)
     statement = STATEMENTS[type(node)]
     if statement.check is not None and not context.acl_checker.superuser:
         statement.check(context, node)

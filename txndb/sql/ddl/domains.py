@@ -4,24 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import count
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.scope import target_schema_id
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, recorded
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import storable_type
+from txndb.sql.ddl.create import check_name, storable_type
 from txndb.sql.ddl.definitions import define_check, define_default
-from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.index_columns import row_codegen
 from txndb.sql.ddl.options import collation_oid, record
-from txndb.sql.ddl.types import find_type_named
-from txndb.sql.executor.codegen import Codegen, batch_project
+from txndb.sql.ddl.types import find_type_named, new_type_place
+from txndb.sql.executor.codegen import batch_project
 from txndb.sql.executor.table import TableCodec, column_type
 from txndb.sql.optimizer.routine_bodies import located_in
 from txndb.sql.parse import ast
@@ -31,18 +28,11 @@ from txndb.sql.plan.expr import Col
 
 async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     c.needs("domains", node.pos)
-    must_be_here(c.info, node.name)
-    schema_id = target_schema_id(c.catalog, c.info, node.name)
-    name, here = node.name.name, c.info.database_id
-    if (
-        c.catalog.type(here, name, schema_id) is not None
-        or c.catalog.relation(here, name, schema_id) is not None
-    ):
-        raise sql_error("42710", f'type "{name}" already exists')
+    place = new_type_place(c, node.name)
     oid, typmod, serial = storable_type(c, node.type)
     if serial:
         raise sql_error("42704", f'type "{node.type.name}" does not exist', position=node.type.pos)
-    domain = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, base_oid=oid, typmod=typmod))
+    domain = c.owned(TypeDesc(await c.new_ids(1), *place, base_oid=oid, typmod=typmod))
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     inherited = below and recorded(below).get("typcollation")
@@ -57,18 +47,19 @@ def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) ->
     """Return the domain with a constraint or default added."""
     match constraint:
         case ast.NotNull():
-            return msgspec.structs.replace(domain, not_null=not constraint.negated)
+            return replace(domain, not_null=not constraint.negated)
         case ast.DefaultValue():
             column = ColumnDesc(0, domain.name, domain.base_oid, domain.typmod)
             return replace(domain, default=define_default(c.statement(), column, constraint.expr))
         case ast.Check():
             expression = define_check(c.statement(), domain, constraint.expr)
             taken = {check.name for check in domain.checks}
-            free = (made for n in count() if (made := f"{domain.name}_check{n or ''}") not in taken)
             if constraint.name in taken:
                 raise _exists(domain, constraint.name)
-            check = CheckDesc(constraint.name or next(free), expression, constraint.valid)
-            return msgspec.structs.replace(domain, checks=(*domain.checks, check))
+            check = CheckDesc(
+                constraint.name or check_name(domain.name, [], taken), expression, constraint.valid
+            )
+            return replace(domain, checks=(*domain.checks, check))
     raise sql_error("42601", "unique constraints not possible for domains", position=constraint.pos)
 
 
@@ -79,7 +70,7 @@ def _exists(domain: TypeDesc, name: str) -> SqlError:
 async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
     """Run ALTER DOMAIN. New constraints are checked against all stored values."""
     old = find_type_named(c, node.name)
-    if old is None or not old.base_oid:
+    if not old.base_oid:
         raise sql_error("42809", f"{node.name} is not a domain")
     with located_in(Body("")):
         new = _altered(c, old, node.action)
@@ -94,12 +85,10 @@ async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
 def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDesc:
     checks = {check.name: check for check in domain.checks}
     match action:
-        case ast.SetDefault(expr=expr):
-            return (
-                _constrained(c, domain, ast.DefaultValue(None, expr))
-                if expr
-                else replace(domain, default=None)
-            )
+        case ast.SetDefault(expr=ast.Expr() as expr):
+            return _constrained(c, domain, ast.DefaultValue(None, expr))
+        case ast.SetDefault():
+            return replace(domain, default=None)
         case ast.SetNotNull():
             return replace(domain, not_null=action.not_null)
         case ast.AddConstraint():
@@ -144,7 +133,5 @@ async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
     for table in {table.id: table for table in _tables_that_use(c, domain.id)}.values():
         values = [assign(st, Col(column_type(column), column.position), column) for column in table.columns]
         if tests := [value for value in values if not isinstance(value, Col)]:
-            test = batch_project(
-                Codegen({column.position: column.position for column in table.columns}, 0), tests
-            )
+            test = batch_project(row_codegen(table), tests)
             await each_row(c, TableCodec(table), partial(c.x.call, test))

@@ -2,29 +2,20 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import (
-    PUBLIC_SCHEMA_ID,
-    Descriptor,
-    SequenceDesc,
-    TableDesc,
-    recorded,
-)
+from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, Descriptor, SequenceDesc, TableDesc, recorded
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.extensions import find_extension
-from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
+from txndb.sql.ddl.lookup import find_table, maybe_table, must_be_here
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.privileges import must_own
-from txndb.sql.ddl.schemas import find_schema
 from txndb.sql.ddl.sequences import renew_sequence
-from txndb.sql.ddl.types import find_type_named
+from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
 from txndb.versions import Since
@@ -44,15 +35,10 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
     contents = c.catalog.dependents(found.id)
     for one in contents:
         if isinstance(one, TableDesc):
-            _discard_all(c, one)
+            c.discard(one, *one.all_indexes)
         elif isinstance(one, SequenceDesc):
             c.txn.delete(sequence_key(one.id))
     c.apply([], [found.id, *(one.id for one in contents)])
-
-
-def _discard_all(c: DdlContext, table: TableDesc) -> None:
-    for index in (table.primary, *table.indexes):
-        c.discard(table, index)
 
 
 async def drop(c: DdlContext, node: ast.Drop) -> str:
@@ -74,7 +60,10 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
         case "INDEX":
             return _index(c, name, node.if_exists)
         case "TYPE" | "DOMAIN":
-            found = find_type_named(c, name, if_exists=node.if_exists)
+            must_be_here(c.info, name)
+            found = maybe_type(c, name) if node.if_exists else find_type_named(c, name)
+            if found is None:
+                c.note(f'type "{name}" does not exist, skipping')
             if found is not None and node.kind == "DOMAIN" and not found.base_oid:
                 raise sql_error("42809", f'"{found.name}" is not a domain')
         case "EXTENSION":
@@ -82,8 +71,9 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
             if name.name == PLPGSQL.name:
                 raise FeatureNotSupportedError("the extension plpgsql cannot be dropped", position=name.pos)
         case "SCHEMA":
-            found = find_schema(c, name.name, if_exists=node.if_exists)
-            if found is not None and found.id == PUBLIC_SCHEMA_ID:
+            if (found := c.catalog.schema(name.name, c.info.database_id)) is None:
+                c.missing("3F000", f'schema "{name.name}"', node.if_exists)
+            elif found.id == PUBLIC_SCHEMA_ID:
                 c.needs("a database without the schema public", node.pos, Since.DATABASE_DETAILS)
         case _:
             found = _relation(c, node, name)
@@ -91,7 +81,7 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
 
 
 def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | None:
-    found = c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
+    found = c.relation(name)
     kind = node.kind.lower()
     if node.kind == "TABLE" and found is None:
         found = maybe_table(c.catalog, c.info, name)  # it raises for an index
@@ -111,23 +101,15 @@ def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | Non
 
 def _missing_schema(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
     """Raise 42501 for a system table, or 3F000 for a missing schema unless IF EXISTS was given."""
-    if c.virtual.find(name.schema or "pg_catalog", name.name) is not None:
-        raise sql_error("42501", f'permission denied: "{name.name}" is a system catalog')
-    if (
-        not if_exists
-        and name.schema is not None
-        and c.catalog.schema(name.schema, c.info.database_id) is None
-    ):
-        raise sql_error("3F000", f'schema "{name.schema}" does not exist')
+    c.refuse_system_relation(name)
+    if not if_exists and name.schema is not None:
+        c.find_schema(name.schema)
 
 
 def _index(c: DdlContext, name: ast.Name, if_exists: bool) -> Address | None:
-    found = c.catalog.index(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
+    found = c.index(name)
     if found is None:
-        if (
-            c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
-            is not None
-        ):
+        if c.relation(name) is not None:
             raise sql_error("42809", f'"{name.name}" is not an index')
         _missing_schema(c, name, if_exists)
         c.missing("42704", f'index "{name.name}"', if_exists)
@@ -147,7 +129,7 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
     tables: list[TableDesc] = []
     for name in node.tables:
         if maybe_table(c.catalog, c.info, name) is None:
-            _missing_schema(c, name, if_exists=True)
+            c.refuse_system_relation(name)
         table = find_table(c.catalog, c.info, name)
         c.acl_checker.must_have(table, TRUNCATE)
         if name.only and table.strategy:
@@ -159,14 +141,8 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
 async def truncate(c: DdlContext, node: ast.Truncate) -> str:
     """Run TRUNCATE. Every index gets a new id, which turns its old data into garbage."""
     for table in truncated_tables(c, node):
-        first = await c.new_ids(1 + len(table.indexes))
-        _discard_all(c, table)
-        primary = msgspec.structs.replace(table.primary, id=first)
-        indexes = tuple(
-            msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
-        )
-        table = msgspec.structs.replace(table, primary=primary, indexes=indexes)
-        c.apply([table])
+        c.discard(table, *table.all_indexes)
+        c.apply([await c.with_new_index_ids(table)])
         if node.restart_identity:
             await _restart_identity(c, table)
     return "TRUNCATE TABLE"

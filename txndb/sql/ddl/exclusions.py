@@ -8,10 +8,9 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import choose_name, constraint_name, constraint_names, create_table
+from txndb.sql.ddl.create import choose_name, constraint_name, create_table
 from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.index_columns import computing_virtual
 from txndb.sql.ddl.indexes import create_index
@@ -46,10 +45,10 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
     if method != "gist" and set(node.operators) != {"="}:
         raise sql_error("42809", f"an exclusion constraint USING {method} compares by = alone")
     parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
-    name = node.name or choose_name(c, table.schema_id, parts, "excl", constraint_names(table))
+    name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)
     on = ast.Name((c.catalog.descriptors[table.schema_id].name, table.name))
     await create_index(c, replace(node.index, table=on, name=name, method="btree", storage=ast.Storage()))
-    table = table_of(c.catalog, table.id)
+    table = c.current(table)
     index = replace(
         table.indexes[-1],
         name=constraint_name(table, name, parts, "excl"),

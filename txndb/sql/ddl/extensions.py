@@ -23,12 +23,7 @@ def find_extension(c: DdlContext, name: ast.Name, *, if_exists: bool = False) ->
 
 
 def _schema_id(c: DdlContext, name: str) -> int:
-    if name == "pg_catalog":
-        return PG_CATALOG_OID
-    found = c.catalog.schema(name, c.info.database_id)
-    if found is None:
-        raise sql_error("3F000", f'schema "{name}" does not exist')
-    return found.id
+    return PG_CATALOG_OID if name == "pg_catalog" else c.find_schema(name).id
 
 
 async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
@@ -37,9 +32,7 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
         hint = f"The available extensions are {', '.join(EXTENSIONS)}."
         raise FeatureNotSupportedError(f'extension "{node.name}" is not available', hint=hint)
     if c.catalog.extension(c.info.database_id, node.name):
-        if not node.if_not_exists:
-            raise sql_error("42710", f'extension "{node.name}" already exists')
-        c.note(f'extension "{node.name}" already exists, skipping', "42710")
+        c.duplicate("42710", f'extension "{node.name}"', node.if_not_exists)
         return "CREATE EXTENSION"
     c.needs("extensions", node.pos)
     version = available.versions[-1] if node.version is None else node.version

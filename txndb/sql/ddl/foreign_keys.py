@@ -5,18 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES
-from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, SchemaDesc, TableDesc, is_unlogged
-from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of
+from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, is_unlogged
+from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, table_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.lookup import schema_id_of
-from txndb.sql.ddl.temporary import PREFIX
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
 from txndb.sql.executor.table import TableCodec, column_type
@@ -47,15 +45,12 @@ async def add_foreign_key(
     referenced = _referenced(parent, node)
     if not c.acl_checker.has_columns(parent, REFERENCES, [column.position for column in referenced]):
         raise denied(parent)
-    _check_columns(table, parent, node, name, columns, referenced)
+    _check_columns(parent, node, name, columns, referenced)
     deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
     for position in deleted:
         if position not in [column.position for column in columns]:
-            raise sql_error(
-                "42P10",
-                f'column "{table.column_at(position).name}" referenced in ON DELETE SET action must be part of '
-                "foreign key",
-            )
+            column = f'column "{table.column_at(position).name}" referenced in ON DELETE SET action'
+            raise sql_error("42P10", f"{column} must be part of foreign key")
     desc = ForeignKeyDesc(
         key_id,
         name,
@@ -69,12 +64,12 @@ async def add_foreign_key(
         DEFERRALS[node.deferral],
         node.valid,
     )
-    made = msgspec.structs.replace(table, foreign_keys=(*table.foreign_keys, desc))
+    made = replace(table, foreign_keys=(*table.foreign_keys, desc))
     for partition in hierarchy_of(c.catalog, parent)[1:] if parent.strategy else ():
         if not partition.ancestor_is_referenced and partition.id != table.id:
-            c.apply([msgspec.structs.replace(partition, ancestor_is_referenced=True)])
+            c.apply([replace(partition, ancestor_is_referenced=True)])
     if parent.id in [above.id for above in ancestors_of(c.catalog, table)]:
-        made = msgspec.structs.replace(made, ancestor_is_referenced=True)
+        made = replace(made, ancestor_is_referenced=True)
     if node.valid and not empty:
         await test_rows(c, made, desc)
     return made
@@ -82,8 +77,7 @@ async def add_foreign_key(
 
 async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> None:
     """Raise 23503 if a row of the table has no referenced row."""
-    parent = table if desc.table_id == table.id else c.catalog.by_id(desc.table_id)
-    assert isinstance(parent, TableDesc)
+    parent = table if desc.table_id == table.id else table_of(c.catalog, desc.table_id)
     reference = Reference(c.catalog, table, parent, desc)
 
     async def look(rows: list[Row]) -> None:
@@ -94,26 +88,19 @@ async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> No
 
 def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:
     name = node.table
-    if c.virtual.find(name.schema or "pg_catalog", name.name) is not None:
-        raise sql_error("42501", f'permission denied: "{name.name}" is a system catalog')
-    schema_id = schema_id_of(c.catalog, c.info, name)
-    found = c.catalog.relation(c.info.database_id, name.name, schema_id)
-    if found is None and c.catalog.index(c.info.database_id, name.name, schema_id) is None:
+    c.refuse_system_relation(name)
+    found = c.relation(name)
+    if found is None and c.index(name) is None:
         raise sql_error("42P01", f'relation "{name}" does not exist')
     if not isinstance(found, TableDesc) or found.query:
         raise sql_error("42809", f'referenced relation "{name.name}" is not a table')
-    ours, theirs = in_temporary_schema(c, table), in_temporary_schema(c, found)
+    ours, theirs = c.catalog.is_temporary(table), c.catalog.is_temporary(found)
     if ours is not theirs:
         kind = "temporary" if ours else "permanent"
         raise sql_error("42P16", f"constraints on {kind} tables may reference only {kind} tables")
     if is_unlogged(found) and not is_unlogged(table):
         raise sql_error("42P16", "constraints on permanent tables may reference only permanent tables")
     return table if found.id == table.id else found
-
-
-def in_temporary_schema(c: DdlContext, table: TableDesc) -> bool:
-    schema = c.catalog.by_id(table.schema_id)
-    return isinstance(schema, SchemaDesc) and schema.name.startswith(PREFIX)
 
 
 def _column(table: TableDesc, name: str) -> ColumnDesc:
@@ -135,7 +122,6 @@ def _referenced(parent: TableDesc, node: ast.ForeignKey) -> list[ColumnDesc]:
 
 
 def _check_columns(
-    table: TableDesc,
     parent: TableDesc,
     node: ast.ForeignKey,
     name: str,
@@ -157,16 +143,16 @@ def _check_columns(
         )
     if len(columns) != len(referenced):
         raise sql_error("42830", "number of referencing and referenced columns for foreign key disagree")
+    changes_value = ACTIONS[node.on_update] in "cnd" or ACTIONS[node.on_delete] in "nd"
     for ours, theirs in zip(columns, referenced, strict=True):
         _must_compare(name, ours, theirs, node.pos)
-        if ours.generated is not None and _changes_value(node):
+        if ours.generated is not None and changes_value:
             raise sql_error("42601", "invalid action for foreign key constraint containing generated column")
 
 
 def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
     """Raise 42804 if the foreign key's columns can no longer be compared."""
-    parent = c.catalog.by_id(key.table_id)
-    assert isinstance(parent, TableDesc)
+    parent = table_of(c.catalog, key.table_id)
     for ours, theirs in zip(key.columns, key.referenced, strict=True):
         _must_compare(key.name, table.column_at(ours), parent.column_at(theirs), 0)
 
@@ -185,17 +171,8 @@ def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int
         )
     if not alike and (cast is None or cast.needs or child.name == "citext"):
         raise sql_error(
-            "0A000",
-            f"foreign keys from {child} to {target} are not supported",
-            position=position,
+            "0A000", f"foreign keys from {child} to {target} are not supported", position=position
         )
-
-
-def _changes_value(node: ast.ForeignKey) -> bool:
-    return node.on_update in ("CASCADE", "SET NULL", "SET DEFAULT") or node.on_delete in (
-        "SET NULL",
-        "SET DEFAULT",
-    )
 
 
 def referring(c: DdlContext, parent: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:

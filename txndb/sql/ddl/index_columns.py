@@ -112,10 +112,14 @@ def bind_index_columns(c: DdlContext, table: TableDesc, indexes: Sequence[IndexD
     return {at: bound[at] for index in indexes for at in index.inputs if at in bound}
 
 
+def row_codegen(table: TableDesc) -> Codegen:
+    """Return a code generator for expressions over stored rows, in which a column's id is its position."""
+    return Codegen({column.position: column.position for column in table.columns}, 0)
+
+
 def computing(c: DdlContext, table: TableDesc, values: Values) -> Transform:
     """Return a function that computes `values` for a batch of the table's rows, and returns the completed rows."""
-    gen = Codegen({column.position: column.position for column in table.columns}, 0)
-    assign = batch_assign(gen, list(values.items()), table.next_position) if values else None
+    assign = batch_assign(row_codegen(table), list(values.items()), table.next_position) if values else None
 
     async def compute(rows: list[Row]) -> list[Row]:
         if assign is None:

@@ -5,23 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import (
-    COLLATIONS,
-    INDEX_METHODS,
-    ColumnDesc,
-    IndexDesc,
-    TableDesc,
-)
+from txndb.sql.catalog.descriptors import COLLATIONS, INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.ddl.backfill import backfill_index, rewrite_with_values
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import check_name_free, choose_name, is_storable
+from txndb.sql.ddl.create import choose_name, is_storable
 from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns
-from txndb.sql.ddl.lookup import find_table, schema_id_of
+from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
@@ -52,26 +46,24 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
             c.note(f'going on with the unfinished index "{index.name}"')
             c.unbuilt.append((old.id, known.id))
             return "CREATE INDEX"
-    if node.if_not_exists and c.catalog.name_taken(c.info.database_id, table.schema_id, index.name):
-        c.note(f'relation "{index.name}" already exists, skipping', "42P07")
+    if not c.check_name_free(table.schema_id, index.name, node.if_not_exists):
         return "CREATE INDEX"
-    check_name_free(c, table.schema_id, index.name, set())
     later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
     if not later and table.stored_width > old.stored_width:  # before cluster version 5
         table = await rewrite_with_values(c, old, table, bind_index_columns(c, table, [index]))
-    index = msgspec.structs.replace(index, id=await c.new_ids(1), valid=not later)
+    index = replace(index, id=await c.new_ids(1), valid=not later)
     if later:
         c.unbuilt.append((table.id, index.id))
     else:
         await backfill_index(c, table, index)
-    c.apply([msgspec.structs.replace(table, indexes=(*table.indexes, index))])
+    c.apply([replace(table, indexes=(*table.indexes, index))])
     return "CREATE INDEX"
 
 
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     """Return an index's definition in a form that does not depend on the positions of its hidden columns."""
     names = [table.column_at(p).name for p in index.inputs]
-    return names, msgspec.structs.replace(index, id=0, columns=(), where=-1, valid=True, comment="")
+    return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="")
 
 
 def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
@@ -142,7 +134,9 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
     if node.where is not None:
         bound = bind_index_expression(c.statement(), old, node.where, "index predicates")
         table, where = add_index_column(c, table, node.where, bound, "index predicates")
-    include = tuple(_included(c, table, name, node.pos) for name in node.include)
+    if node.include:
+        c.needs("indexes with INCLUDE", node.pos)
+    include = tuple(_column(table, name).position for name in node.include)
     pairs = zip(node.elements, map(table.column_at, positions), strict=True)
     classes = tuple(_class_of(element.opclass, column, node.method) for element, column in pairs)
     return table, IndexDesc(
@@ -171,9 +165,7 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
         table = find_table(c.catalog, c.info, node.name)
         chosen = table.indexes
     else:
-        found = c.catalog.index(
-            c.info.database_id, node.name.name, schema_id_of(c.catalog, c.info, node.name)
-        )
+        found = c.index(node.name)
         if found is None:
             find_table(c.catalog, c.info, node.name)
             raise sql_error("42809", f'"{node.name.name}" is not an index')
@@ -199,21 +191,18 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         table = await rewrite_with_values(c, table, table, stored)
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
-        made = msgspec.structs.replace(index, id=await c.new_ids(1), valid=True)
+        made = replace(index, id=await c.new_ids(1), valid=True)
         await backfill_index(c, table, made)
         c.discard(table, index)
-        table = msgspec.structs.replace(
-            table, indexes=tuple(made if i is index else i for i in table.indexes)
-        )
+        table = replace(table, indexes=tuple(made if i is index else i for i in table.indexes))
         c.apply([table])
 
 
-def _included(c: DdlContext, table: TableDesc, name: str, place: int) -> int:
-    c.needs("indexes with INCLUDE", place)
+def _column(table: TableDesc, name: str) -> ColumnDesc:
     column = table.column(name)
     if column is None or column.hidden:
         raise sql_error("42703", f'column "{name}" does not exist')
-    return column.position
+    return column
 
 
 def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> tuple[TableDesc, int, str]:
@@ -222,9 +211,7 @@ def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> t
     if isinstance(expr, ast.Collate) and expr.collation.name in COLLATIONS:
         expr = expr.arg
     if isinstance(expr, ast.ColumnRef):
-        column = table.column(expr.parts[-1])
-        if column is None or column.hidden:
-            raise sql_error("42703", f'column "{expr.parts[-1]}" does not exist')
+        column = _column(table, expr.parts[-1])
         return table, column.position, column.name
     bound = bind_index_expression(c.statement(), table, expr, "index expressions")
     if not is_storable(bound.type) or bound.type.oid == UNKNOWN.oid:

@@ -79,9 +79,7 @@ class _TextContext(BindContext):
 
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
         if name.schema is None and self.virtual.find("pg_catalog", name.name) is None:
-            for schema in filter(
-                None, (self.catalog.schema(s, self.info.database_id) for s in self.info.search_path)
-            ):
+            for schema in self.catalog.schemas_named(self.info.database_id, self.info.search_path):
                 found = self.catalog.relation(self.info.database_id, name.name, schema.id)
                 if found is not None and found.id in self.uses:
                     return found
@@ -366,6 +364,5 @@ def store_changes(c: DdlContext, before: Catalog) -> None:
     else:
         for old, new in c.catalog.changes_since(before):
             if old and new and _names(old) != _names(new):
-                c.catalog.dependents(
-                    new.id
-                )  # a transaction that began earlier must not commit a text with the old name
+                # A transaction that began earlier must not commit a text with the old name.
+                c.catalog.dependents(new.id)

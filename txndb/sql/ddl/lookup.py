@@ -3,7 +3,14 @@
 from __future__ import annotations
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import (
+    ColumnDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+    undefined_column,
+)
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.parse import ast
@@ -30,9 +37,14 @@ def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     return first
 
 
+def place_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> tuple[int, str, int]:
+    """Return the arguments with which the catalog finds the named relation or index."""
+    return info.database_id, name.name, schema_id_of(catalog, info, name)
+
+
 def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name) -> Relation | None:
     """Return the named relation, or the named index's table, if any. Raise 42501 unless the user owns it."""
-    place = info.database_id, name.name, schema_id_of(catalog, info, name)
+    place = place_of(catalog, info, name)
     index = catalog.index(*place)
     found = index[0] if index is not None else catalog.relation(*place)
     if found is not None:
@@ -50,10 +62,16 @@ def find_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc
 
 def maybe_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc | None:
     """Return the stored table with this name, or None. Raise 42809 for another kind of relation."""
-    schema_id = schema_id_of(catalog, info, name)
-    found = catalog.relation(info.database_id, name.name, schema_id)
-    if found is None and catalog.index(info.database_id, name.name, schema_id) is not None:
-        raise sql_error("42809", f'"{name.name}" is not a table', position=name.pos)
-    if isinstance(found, SequenceDesc | ViewDesc):
+    place = place_of(catalog, info, name)
+    found = catalog.relation(*place)
+    if isinstance(found, SequenceDesc | ViewDesc) or (found is None and catalog.index(*place)):
         raise sql_error("42809", f'"{name.name}" is not a table', position=name.pos)
     return found
+
+
+def column_of(table: TableDesc | ViewDesc | TypeDesc, name: str) -> ColumnDesc:
+    """Return the visible column with this name, or raise 42703."""
+    for column in table.columns:
+        if column.name == name and not column.hidden:
+            return column
+    raise undefined_column(table.name, name)

@@ -12,6 +12,7 @@ from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, 
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_own_named, schema_id_of
+from txndb.sql.ddl.types import maybe_type
 from txndb.sql.parse import ast
 from txndb.sql.types.core import USER_TYPES, type_owner
 
@@ -39,8 +40,7 @@ def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
             return c.catalog.database(name.name)
         case "EXTENSION":
             return c.catalog.extension(here, name.name)
-    schemas = (c.catalog.schema(one, here) for one in c.info.schemas_to_search(c.catalog, name.schema))
-    return next(filter(None, (c.catalog.type(here, name.name, one.id) for one in schemas if one)), None)
+    return maybe_type(c, name)
 
 
 def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = False) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, cast
+from contextlib import nullcontext
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -11,7 +12,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.calls import gives_whole_result, result_type
 from txndb.sql.binder.overloads import is_determined, visible_functions
 from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, SchemaDesc
+from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import argument_type, signature_of
 from txndb.sql.ddl.context import DdlContext
@@ -21,7 +22,6 @@ from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.privileges import owns_schema
 from txndb.sql.ddl.roles import find_role
-from txndb.sql.ddl.schemas import find_schema
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions import resolve
@@ -44,7 +44,7 @@ from txndb.sql.parse.routinetree import (
     Signature,
     TypeOfColumn,
 )
-from txndb.sql.types.core import RECORD, TRIGGER, VOID, SqlType, type_by_oid
+from txndb.sql.types.core import RECORD, TRIGGER, VOID, type_by_oid
 
 ARGUMENTS_MAX: Final = 100
 _WORDS: Final = {"parallel": ("safe", "restricted", "unsafe"), "security": ("definer", "invoker")}
@@ -60,7 +60,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     """Run CREATE [OR REPLACE] FUNCTION or PROCEDURE."""
     c.needs("functions", node.pos)
     must_be_here(c.info, node.name)
-    schema_id = await schema_for(c, replace(node.name, pos=0), "PERMANENT")
+    schema_id = await schema_for(c, replace(node.name, pos=0))
     arguments = tuple(argument_of(c, formal) for formal in node.formals)
     made = FunctionDesc(
         0,
@@ -105,17 +105,11 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
 
 
 def _typed(c: DdlContext, node: ast.TypeName | TypeOfColumn) -> ArgumentDesc:
-    type_, domain_id = (
-        declared_type(c.statement(), node) if isinstance(node, TypeOfColumn) else _unlocated(c, node)
-    )
+    with nullcontext() if isinstance(node, TypeOfColumn) else located_in(Body("")):
+        type_, domain_id = declared_type(c.statement(), node)
     if isinstance(node, TypeOfColumn):
         c.note(f"type reference {'.'.join(node.parts)}%TYPE converted to {type_.base}")
     return ArgumentDesc("", type_.oid, domain_id)
-
-
-def _unlocated(c: DdlContext, node: ast.TypeName) -> tuple[SqlType, int]:
-    with located_in(Body("")):
-        return declared_type(c.statement(), node)
 
 
 def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
@@ -163,7 +157,7 @@ def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dic
         case "set":
             return {"settings": _settings(c, dict(function.settings), *value)}
         case "schema":
-            return {"schema_id": cast(SchemaDesc, find_schema(c, value)).id}
+            return {"schema_id": c.find_schema(value).id}
         case "leakproof" if value:
             c.acl_checker.must_be_superuser("define a leakproof function")
         case "rows" if not function.returns_set:
@@ -275,7 +269,7 @@ def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bo
     word = "function" if kind == "ROUTINE" else kind.lower()
     st = c.statement()
     if which.name.schema is not None and not st.has_schema(which.name.schema):
-        find_schema(c, which.name.schema)
+        c.find_schema(which.name.schema)
     found = [function for _, function in visible_functions(st, which.name.parts)]
     if which.formals is None:
         found = [function for function in found if function.kind in kinds]

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
-
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.acl.lists import CREATE, Owned, acl_of
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
-    ColumnDesc,
     Descriptor,
     SchemaDesc,
     SequenceDesc,
@@ -25,10 +20,10 @@ from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.extensions import comment_extension, move_extension
-from txndb.sql.ddl.lookup import must_be_here, schema_id_of
+from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.roles import find_role
-from txndb.sql.ddl.types import find_type_named, rename_type
+from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
 
 _KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATERIALIZED VIEW": TableDesc}
@@ -41,9 +36,7 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
     c.needs("schemas", node.pos)
     _must_not_be_reserved(name)
     if c.catalog.schema(name, c.info.database_id) is not None or name == "information_schema":
-        if not node.if_not_exists:
-            raise sql_error("42P06", f'schema "{name}" already exists')
-        c.note(f'schema "{name}" already exists, skipping', "42P06")
+        c.duplicate("42P06", f'schema "{name}"', node.if_not_exists)
         return "CREATE SCHEMA"
     if name == "public":
         made = c.owned(SchemaDesc(0, name), owner.id)
@@ -61,91 +54,65 @@ def _must_not_be_reserved(name: str) -> None:
         raise sql_error("42939", f'unacceptable schema name "{name}"', detail=detail)
 
 
-def find_schema(c: DdlContext, name: str, *, if_exists: bool = False) -> SchemaDesc | None:
-    """Return a stored schema. If it is missing, raise 3F000, or send a notice with `if_exists`."""
-    found = c.catalog.schema(name, c.info.database_id)
-    if found is None:
-        c.missing("3F000", f'schema "{name}"', if_exists)
-    return found
-
-
 def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Relation | None:
     """Return the named relation. Raise 42P01 if it is missing, or 42809 if it is of another kind."""
-    schema_id = schema_id_of(c.catalog, c.info, name)
-    found = c.catalog.relation(c.info.database_id, name.name, schema_id)
+    found = c.relation(name)
     if found is None:
         if name.schema is not None and not if_exists:
-            find_schema(c, name.schema)
+            c.find_schema(name.schema)
         c.missing("42P01", f'relation "{name}"', if_exists)
         return None
     is_filled = isinstance(found, TableDesc) and bool(found.query)
     if not isinstance(found, _KINDS[kind]) or is_filled != (kind == "MATERIALIZED VIEW"):
-        article = "a materialized view" if kind == "MATERIALIZED VIEW" else f"a {kind.lower()}"
-        raise sql_error("42809", f'"{found.name}" is not {article}')
+        raise sql_error("42809", f'"{found.name}" is not a {kind.lower()}')
     return found
-
-
-def as_general_rename(c: DdlContext, node: ast.Statement) -> ast.Statement:
-    """Turn ALTER TABLE … RENAME TO on a sequence or view into a general rename, because tools rely on that form."""
-    if not isinstance(node, ast.AlterTable) or not isinstance(node.actions[0], ast.RenameTable):
-        return node
-    found = c.catalog.relation(
-        c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)
-    )
-    if not isinstance(found, SequenceDesc | ViewDesc):
-        return node
-    return ast.Rename("TABLE", node.table, node.actions[0].new, pos=node.pos)
 
 
 async def rename(c: DdlContext, node: ast.Rename) -> str:
     """Run ALTER … RENAME TO or SET SCHEMA."""
-    tag = f"ALTER {node.kind}"
-    if node.kind == "SCHEMA":
-        _rename_schema(c, node)
-        return tag
-    if node.kind == "EXTENSION":
-        move_extension(c, node)
-        return tag
-    if node.kind in ("TYPE", "DOMAIN"):
-        await _rename_type(c, node)
-        return tag
-    found = c.catalog.relation(c.info.database_id, node.name.name, schema_id_of(c.catalog, c.info, node.name))
+    renames = {
+        "SCHEMA": _rename_schema,
+        "EXTENSION": move_extension,
+        "TYPE": _rename_type,
+        "DOMAIN": _rename_type,
+    }
+    renames.get(node.kind, _rename_relation)(c, node)
+    return f"ALTER {node.kind}"
+
+
+def _new_place(c: DdlContext, found: Relation | TypeDesc, node: ast.Rename) -> tuple[str, int]:
+    return (found.name, c.find_schema(node.new).id) if node.schema else (node.new, found.schema_id)
+
+
+def _rename_relation(c: DdlContext, node: ast.Rename) -> None:
+    found = c.relation(node.name)
     if found is None or node.kind != "TABLE":
         found = find_object(c, node.kind, node.name, if_exists=node.if_exists)
     if found is None:
-        return tag
-    name, schema_id = (found.name, found.schema_id) if node.schema else (node.new, found.schema_id)
-    if node.schema:
-        schema = find_schema(c, node.new)
-        assert schema is not None
-        schema_id = schema.id
-        if schema_id == found.schema_id:
-            return tag
+        return
+    name, schema_id = _new_place(c, found, node)
+    if node.schema and schema_id == found.schema_id:
+        return
     if c.catalog.name_taken(c.info.database_id, schema_id, name):
         where = f' in schema "{node.new}"' if node.schema else ""
         raise sql_error("42P07", f'relation "{name}" already exists{where}')
-    moved = [msgspec.structs.replace(found, name=name, schema_id=schema_id)]
+    moved = [replace(found, name=name, schema_id=schema_id)]
     if isinstance(found, TableDesc) and node.schema:  # owned sequences move with the table
         owned = (one for one in c.catalog.dependents(found.id) if isinstance(one, SequenceDesc))
-        moved += [msgspec.structs.replace(sequence, schema_id=schema_id) for sequence in owned]
+        moved += [replace(sequence, schema_id=schema_id) for sequence in owned]
     c.apply(moved)
-    return tag
 
 
-async def _rename_type(c: DdlContext, node: ast.Rename) -> None:
+def _rename_type(c: DdlContext, node: ast.Rename) -> None:
     found = find_type_named(c, node.name)
-    assert found is not None
-    if node.schema:
-        schema = find_schema(c, node.new)
-        assert schema is not None
-        await rename_type(c, found, found.name, schema.id)
-    else:
-        await rename_type(c, found, node.new, found.schema_id)
+    name, schema_id = _new_place(c, found, node)
+    if c.catalog.type(c.info.database_id, name, schema_id) is not None:
+        raise sql_error("42710", f'type "{name}" already exists')
+    c.apply([replace(found, name=name, schema_id=schema_id)])
 
 
 def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
-    found = find_schema(c, node.name.name)
-    assert found is not None
+    found = c.find_schema(node.name.name)
     if found.id == PUBLIC_SCHEMA_ID:
         raise FeatureNotSupportedError("the schema public cannot be renamed", position=node.pos)
     c.acl_checker.must_have(c.database, CREATE)
@@ -154,32 +121,26 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
         raise FeatureNotSupportedError("a schema cannot be renamed to public", position=node.pos)
     if c.catalog.schema(node.new, c.info.database_id) is not None or node.new == "information_schema":
         raise sql_error("42P06", f'schema "{node.new}" already exists')
-    c.apply([msgspec.structs.replace(found, name=node.new)])
+    c.apply([replace(found, name=node.new)])
 
 
 def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Owned | None:
     """Find an object that has an owner, other than a routine. The kind TABLE matches every relation."""
     if kind == "DATABASE":
-        database = c.catalog.database(name.name)
-        if database is None:
-            raise sql_error("3D000", f'database "{name.name}" does not exist')
-        return database
+        return c.find_database(name.name)
     if kind == "SCHEMA":
-        return find_schema(c, name.name)
+        return c.find_schema(name.name)
     if kind in ("TYPE", "DOMAIN"):
         return find_type_named(c, name)
-    place = c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name)
-    if c.catalog.index(*place) is not None:
+    if c.index(name) is not None:
         raise sql_error("42809", f'"{name.name}" is an index')
-    return (kind == "TABLE" and c.catalog.relation(*place)) or find_object(c, kind, name, if_exists=if_exists)
+    return (kind == "TABLE" and c.relation(name)) or find_object(c, kind, name, if_exists=if_exists)
 
 
 async def alter_owner(c: DdlContext, node: ast.Owner) -> str:
     """Run ALTER … OWNER TO."""
     name = node.name
-    index = node.kind == "TABLE" and c.catalog.index(
-        c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name)
-    )
+    index = node.kind == "TABLE" and c.index(name)
     if index:
         c.acl_checker.must_own(index[0])
         if find_role(c, node.role).id != index[0].owner_id:
@@ -202,26 +163,15 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
         case "COLUMN":
             c.apply([_comment_column(c, node.name, text)])
         case "INDEX":
-            c.apply([_comment_index(c, node.name, text)])
-        case "DATABASE":
-            database = c.catalog.database(node.name.name)
-            if database is None:
-                raise sql_error("3D000", f'database "{node.name.name}" does not exist')
-            c.apply([msgspec.structs.replace(database, comment=text)])
-        case "SCHEMA":
-            schema = find_schema(c, node.name.name)
-            assert schema is not None
-            if schema.id == PUBLIC_SCHEMA_ID:
-                c.acl_checker.must_be_superuser("comment on the schema that all databases share")
-            c.apply([msgspec.structs.replace(schema, comment=text)])
-        case "TYPE":
-            stored = find_type_named(c, node.name)
-            assert stored is not None
-            c.apply([msgspec.structs.replace(stored, comment=text)])
+            if (index := c.index(node.name)) is None:
+                raise sql_error("42P01", f'relation "{node.name}" does not exist')
+            c.apply([index[0].with_index(replace(index[1], comment=text))])
         case _:
-            found = find_object(c, node.kind, node.name)
+            found = (find_object if node.kind in _KINDS else find_owned)(c, node.kind, node.name)
             assert found is not None
-            c.apply([msgspec.structs.replace(found, comment=text)])
+            if found.id == PUBLIC_SCHEMA_ID:
+                c.acl_checker.must_be_superuser("comment on the schema that all databases share")
+            c.apply([replace(found, comment=text)])
     return "COMMENT"
 
 
@@ -229,50 +179,33 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     if len(name.parts) < 2:
         raise sql_error("42601", "column name must be qualified")
     relation = ast.Name(name.parts[:-1], pos=name.pos)
-    must_be_here(c.info, relation)
-    found = c.catalog.relation(c.info.database_id, relation.name, schema_id_of(c.catalog, c.info, relation))
+    found = c.relation(relation)
     type_ = None if found else find_stored_type(CatalogContext(c.catalog, c.info), relation.parts)
     if (holder := found or type_) is not None:
         c.acl_checker.must_own(holder)
     if type_ is not None and type_.composite:
-        return _with_column(type_, type_.columns, name.name, text)
+        return _with_column(type_, name.name, text)
     if found is None:
         raise sql_error("42P01", f'relation "{relation}" does not exist')
     if isinstance(found, SequenceDesc):
         raise sql_error("42809", f'cannot set comment on relation "{found.name}"')
-    return _with_column(found, found.columns, name.name, text)
+    return _with_column(found, name.name, text)
 
 
-def _with_column(
-    found: TableDesc | ViewDesc | TypeDesc, columns: Sequence[ColumnDesc], name: str, text: str
-) -> Descriptor:
-    if not any(column.name == name and not column.hidden for column in columns):
-        raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
-    changed = tuple(
-        msgspec.structs.replace(column, comment=text) if column.name == name else column for column in columns
+def _with_column(found: TableDesc | ViewDesc | TypeDesc, name: str, text: str) -> Descriptor:
+    column = column_of(found, name)
+    return replace(
+        found, columns=tuple(replace(k, comment=text) if k is column else k for k in found.columns)
     )
-    return msgspec.structs.replace(found, columns=changed)
-
-
-def _comment_index(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
-    found = c.catalog.index(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
-    if found is None:
-        raise sql_error("42P01", f'relation "{name}" does not exist')
-    table, index = found
-    return table.with_index(replace(index, comment=text))
 
 
 def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descriptor:
     assert node.on is not None
     table = find_object(c, "TABLE", node.on)
     assert isinstance(table, TableDesc)
-    for index in (table.primary, *table.indexes):
+    for index in table.all_indexes:
         if index.name == node.name.name and index.constraint:
             return table.with_index(replace(index, comment=text))
-    for field in ("checks", "foreign_keys"):
-        constraints = {constraint.name: constraint for constraint in getattr(table, field)}
-        if node.name.name in constraints:
-            constraints[node.name.name] = msgspec.structs.replace(constraints[node.name.name], comment=text)
-            changes: dict[str, Any] = {field: tuple(constraints.values())}
-            return msgspec.structs.replace(table, **changes)
+    if node.name.name in table.constraint_names:
+        return table.with_constraint(node.name.name, comment=text)
     raise sql_error("42704", f'constraint "{node.name.name}" for table "{table.name}" does not exist')

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from typing import cast
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc
+from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc, undefined_column
 from txndb.sql.catalog.renumber import renumbered
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.options import with_persistence
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
@@ -23,17 +21,13 @@ from txndb.sql.parse import ast
 from txndb.sql.types.core import format_type
 from txndb.versions import Since
 
-_LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
+LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 
 
 async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
-    must_be_here(c.info, node.name)
     schema_id = await schema_for(c, node.name, node.persistence)
     name = node.name.name
-    if c.catalog.name_taken(c.info.database_id, schema_id, name):
-        if not node.if_not_exists:
-            raise sql_error("42P07", f'relation "{name}" already exists')
-        c.note(f'relation "{name}" already exists, skipping', "42P07")
+    if not c.check_name_free(schema_id, name, node.if_not_exists):
         return "CREATE SEQUENCE"
     made = c.owned(SequenceDesc(await c.new_ids(1), c.info.database_id, schema_id, name))
     made = with_options(c, with_persistence(c, made, node.persistence), node.options, new=True)
@@ -59,7 +53,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     if options.owner is not None:
         _link_owner_column(c, changed, found)
     if options.restart is not None:
-        await _restart(c, found, changed, changed.start if options.restart == "START" else options.restart)
+        await _restart(c, changed, changed.start if options.restart == "START" else options.restart)
         return
     if _counting(found) != _counting(changed):
         # The counter becomes exact, and independent of the old options. That changes nothing if this is rolled back.
@@ -68,7 +62,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
             if counter.is_called:
                 message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
                 raise FeatureNotSupportedError(message, position=options.pos)
-            await _restart(c, found, changed, counter.last_value)
+            await _restart(c, changed, counter.last_value)
             return
         _check_position(changed, counter.last_value)
     c.apply([changed])
@@ -80,16 +74,15 @@ def _counting(sequence: SequenceDesc) -> tuple[int, ...]:
 
 def sequence_state(c: DdlContext) -> SequenceState:
     """Return the sequence state of the session that runs the DDL."""
-    return cast(SequenceState, cast(CatalogContext, c.env.session).sequences)
+    return cast(SequenceState, session_of(c.env).sequences)
 
 
-def _check_position(sequence: SequenceDesc, value: int) -> None:
+def _check_position(sequence: SequenceDesc, value: int, what: str = "RESTART") -> None:
     if value < sequence.lowest:
-        raise sql_error("22023", f"RESTART value ({value}) cannot be less than MINVALUE ({sequence.lowest})")
+        raise sql_error("22023", f"{what} value ({value}) cannot be less than MINVALUE ({sequence.lowest})")
     if value > sequence.max_value:
-        raise sql_error(
-            "22023", f"RESTART value ({value}) cannot be greater than MAXVALUE ({sequence.max_value})"
-        )
+        message = f"{what} value ({value}) cannot be greater than MAXVALUE ({sequence.max_value})"
+        raise sql_error("22023", message)
 
 
 def _link_owner_column(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
@@ -103,11 +96,11 @@ def _link_owner_column(c: DdlContext, sequence: SequenceDesc, before: SequenceDe
             if column.position == owned.owner_position and column.sequence_id == old_id:
                 if column.identity:
                     raise FeatureNotSupportedError("cannot change ownership of identity sequence")
-                columns[at] = msgspec.structs.replace(column, sequence_id=new_id)
-        c.apply([msgspec.structs.replace(table, columns=tuple(columns))])
+                columns[at] = replace(column, sequence_id=new_id)
+        c.apply([replace(table, columns=tuple(columns))])
 
 
-async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, value: int) -> None:
+async def _restart(c: DdlContext, changed: SequenceDesc, value: int) -> None:
     """Restart a sequence. RESTART is transactional, so the sequence gets a new id and a counter that no node has
     cached. The counter is written at once, because nextval() reads it outside this transaction."""
     _check_position(changed, value)
@@ -136,28 +129,28 @@ def with_options(
     type_oid = sequence.type_oid
     if options.type is not None:
         type_oid = resolve_type_name(c.statement(), options.type).oid
-        if type_oid not in _LIMITS:
+        if type_oid not in LIMITS:
             raise sql_error("22023", "sequence type must be smallint, integer, or bigint")
     increment = sequence.increment if options.increment is None else options.increment
     if increment == 0:
         raise sql_error("22023", "INCREMENT must not be zero")
-    widest = _LIMITS[type_oid]
+    widest = LIMITS[type_oid]
     highest, lowest = sequence.max_value, sequence.min_value
     if new or options.no_max_value:
         highest = widest if increment > 0 else -1
-    elif highest == _LIMITS[sequence.type_oid]:  # a limit at the type's maximum follows the type
+    elif highest == LIMITS[sequence.type_oid]:  # a limit at the type's maximum follows the type
         highest = widest
     if options.no_min_value:
         lowest = None
     elif not new and increment * sequence.increment < 0:  # the default would depend on the direction
         lowest = sequence.lowest
-    elif lowest == -_LIMITS[sequence.type_oid] - 1:
+    elif lowest == -LIMITS[sequence.type_oid] - 1:
         lowest = -widest - 1
     highest = highest if options.max_value is None else options.max_value
     lowest = lowest if options.min_value is None else options.min_value
-    if lowest is None and increment < 0 and widest != _LIMITS[20]:
+    if lowest is None and increment < 0 and widest != LIMITS[20]:
         lowest = -widest - 1
-    made = msgspec.structs.replace(
+    made = replace(
         sequence,
         type_oid=type_oid,
         increment=increment,
@@ -169,25 +162,20 @@ def with_options(
     start = sequence.start if options.start is None else options.start
     if new and options.start is None:
         start = made.lowest if increment > 0 else made.max_value
-    made = msgspec.structs.replace(made, start=start)
-    _check(made, options)
+    made = replace(made, start=start)
+    _check(made)
     return _owned(c, made, options)
 
 
-def _check(made: SequenceDesc, options: ast.SequenceOptions) -> None:
+def _check(made: SequenceDesc) -> None:
     for word, limit in (("MAXVALUE", made.max_value), ("MINVALUE", made.lowest)):
-        if not -_LIMITS[made.type_oid] - 1 <= limit <= _LIMITS[made.type_oid]:
+        if not -LIMITS[made.type_oid] - 1 <= limit <= LIMITS[made.type_oid]:
             message = f"{word} ({limit}) is out of range for sequence data type {format_type(made.type_oid)}"
             raise sql_error("22023", message)
     if made.lowest >= made.max_value:
         message = f"MINVALUE ({made.lowest}) must be less than MAXVALUE ({made.max_value})"
         raise sql_error("22023", message)
-    if made.start < made.lowest:
-        message = f"START value ({made.start}) cannot be less than MINVALUE ({made.lowest})"
-        raise sql_error("22023", message)
-    if made.start > made.max_value:
-        message = f"START value ({made.start}) cannot be greater than MAXVALUE ({made.max_value})"
-        raise sql_error("22023", message)
+    _check_position(made, made.start, "START")
     if made.cache < 1:
         raise sql_error("22023", f"CACHE ({made.cache}) must be greater than zero")
 
@@ -197,12 +185,10 @@ def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> S
     if owner is None:
         return made
     if owner == ("none",):
-        return msgspec.structs.replace(made, owner_table_id=0, owner_position=-1)
+        return replace(made, owner_table_id=0, owner_position=-1)
     if len(owner) < 2:
         raise sql_error(
-            "42601",
-            "invalid OWNED BY option",
-            hint="Specify OWNED BY table.column or OWNED BY NONE.",
+            "42601", "invalid OWNED BY option", hint="Specify OWNED BY table.column or OWNED BY NONE."
         )
     table = find_object(c, "TABLE", ast.Name(owner[:-1]))
     assert isinstance(table, TableDesc)
@@ -210,5 +196,5 @@ def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> S
         raise sql_error("55000", "sequence must have same owner as table it is linked to")
     column = table.column(owner[-1])
     if column is None:
-        raise sql_error("42703", f'column "{owner[-1]}" of relation "{table.name}" does not exist')
-    return msgspec.structs.replace(made, owner_table_id=table.id, owner_position=column.position)
+        raise undefined_column(table.name, owner[-1])
+    return replace(made, owner_table_id=table.id, owner_position=column.position)

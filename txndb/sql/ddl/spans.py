@@ -11,7 +11,7 @@ from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
-from txndb.sql.ddl.lookup import find_table, schema_id_of
+from txndb.sql.ddl.lookup import find_table, place_of
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.index_values import ENTRIES
@@ -24,7 +24,7 @@ from txndb.sql.types.ordering import key_form
 def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> tuple[TableDesc, bytes, bytes]:
     """Return the table and the key span of the named table or index."""
     if kind == "INDEX":
-        found = catalog.index(info.database_id, name.name, schema_id_of(catalog, info, name))
+        found = catalog.index(*place_of(catalog, info, name))
         if found is None:
             raise sql_error("42704", f'index "{name}" does not exist', position=name.pos)
         table, index = found
@@ -87,9 +87,8 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
                 value, at = decode_element(key, at, descending)
                 type_ = type_by_oid(found.column_at(position).type_oid)
                 if value is not None and type_.oid != BPCHAR.oid and (index.opclasses or key_form(type_)):
-                    parts.append(
-                        value.hex() if isinstance(value, bytes) else str(value)
-                    )  # the key holds a derived form, not the value
+                    # The key holds a derived form, not the value.
+                    parts.append(value.hex() if isinstance(value, bytes) else str(value))
                     break
                 parts.append("NULL" if value is None else types.format_text(type_, value))
     return "/" + "/".join(parts)

@@ -24,7 +24,7 @@ _KINDS: Final = ("ndistinct", "dependencies", "mcv")
 
 
 def _find(c: DdlContext, schemas: Iterable[str], name: str) -> tuple[TableDesc, StatisticsDesc] | None:
-    for schema in filter(None, (c.catalog.schema(one, c.info.database_id) for one in schemas)):
+    for schema in c.catalog.schemas_named(c.info.database_id, schemas):
         if table := c.catalog.table_with_statistics(c.info.database_id, name, schema.id):
             return table, next(one for one in table.statistics if one.name == name)
     return None
@@ -47,10 +47,8 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
             await c.new_ids(1), name, _listed(c, table, node), () if kinds == _KINDS else kinds
         )
         c.apply([replace(table, statistics=(*table.statistics, made))])
-    elif node.if_not_exists:
-        c.note(f'statistics object "{name}" already exists, skipping', "42710")
     else:
-        raise sql_error("42710", f'statistics object "{name}" already exists')
+        c.duplicate("42710", f'statistics object "{name}"', node.if_not_exists)
     return "CREATE STATISTICS"
 
 

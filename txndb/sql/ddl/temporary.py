@@ -11,6 +11,7 @@ from txndb.sql.catalog.acl.lists import TEMPORARY
 from txndb.sql.catalog.descriptors import SchemaDesc
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.parse import ast
 
 PREFIX = "pg_temp_"
@@ -21,8 +22,9 @@ def own_schema(info: SessionInfo) -> str:
     return f"{PREFIX}{info.backend_pid}_{info.incarnation}"
 
 
-async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
+async def schema_for(c: DdlContext, name: ast.Name, persistence: str = "PERMANENT") -> int:
     """Return the id of the schema for a new object. The session's temporary schema is created on first use."""
+    must_be_here(c.info, name)
     if persistence != "TEMPORARY" and name.schema != "pg_temp":
         return target_schema_id(c.catalog, c.info, name)
     if name.schema not in (None, "pg_temp"):
@@ -31,11 +33,8 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
         )
     c.needs("temporary tables", name.pos)
     if not c.acl_checker.has(c.database, TEMPORARY):
-        raise sql_error(
-            "42501",
-            f'permission denied to create temporary tables in database "{c.info.database}"',
-            position=name.pos,
-        )
+        message = f'permission denied to create temporary tables in database "{c.info.database}"'
+        raise sql_error("42501", message, position=name.pos)
     schema_name = own_schema(c.info)
     found = c.catalog.schema(schema_name, c.info.database_id)
     if found is None:

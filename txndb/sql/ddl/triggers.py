@@ -14,6 +14,7 @@ from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc,
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_when
+from txndb.sql.ddl.lookup import column_of
 from txndb.sql.optimizer.routine_bodies import bind_when
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
@@ -94,13 +95,11 @@ def _function(c: DdlContext, name: ast.Name) -> FunctionDesc:
 
 
 def _positions(owner: TableDesc | ViewDesc, names: Sequence[str]) -> tuple[int, ...]:
-    known = {column.name: column.position for column in owner.columns if not column.hidden}
     for name in names:
-        if name not in known:
-            raise sql_error("42703", f'column "{name}" of relation "{owner.name}" does not exist')
+        column_of(owner, name)
         if names.count(name) > 1:
             raise sql_error("42701", f'column "{name}" specified more than once')
-    return tuple(known[name] for name in names)
+    return tuple(column_of(owner, name).position for name in names)
 
 
 def _check_kind(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
@@ -12,7 +11,7 @@ from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import Scope, target_schema_id
 from txndb.sql.binder.targets import DmlTarget
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, rowid_key
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.alter_views import check_view_options
 from txndb.sql.ddl.context import DdlContext
@@ -25,7 +24,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.table import column_type
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
-from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, element_of
+from txndb.sql.types.core import TEXT, UNKNOWN, SqlType, element_of
 
 
 def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], what: str) -> list[ColumnDesc]:
@@ -62,17 +61,8 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
             raise sql_error("42809", f'"{name}" is not a view')
         c.acl_checker.must_own(old)
         _check_replacement(old, columns)
-    made = ViewDesc(
-        old.id if old is not None else await c.new_ids(1),
-        c.info.database_id,
-        schema_id,
-        name,
-        tuple(columns),
-        query,
-        (),
-        (),
-        old.comment if old is not None else "",
-    )
+    view_id, comment = (old.id, old.comment) if old else (await c.new_ids(1), "")
+    made = ViewDesc(view_id, c.info.database_id, schema_id, name, tuple(columns), query, (), (), comment)
     made = c.owned(replace(made, options=node.options))
     check_view_options(c, made)
     if old is not None:
@@ -148,10 +138,7 @@ async def _make(
     """Create an empty table for a query's rows. Return None if IF NOT EXISTS skips it."""
     name = node.name
     must_be_here(c.info, name)
-    if c.catalog.name_taken(c.info.database_id, schema_id, name.name):
-        if not node.if_not_exists:
-            raise sql_error("42P07", f'relation "{name.name}" already exists')
-        c.note(f'relation "{name.name}" already exists, skipping', "42P07")
+    if not c.check_name_free(schema_id, name.name, node.if_not_exists):
         return None
     output = plan_statement(c.statement(), node.query, to_run=False).output or ()
     columns = _columns([o.name for o in output], [o.type for o in output], node.columns, what)
@@ -163,20 +150,9 @@ async def _make(
         for column, made in zip(columns, output, strict=True)
     ]
     first = await c.new_ids(2)
-    rowid = ColumnDesc(len(columns), rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
-    primary = IndexDesc(first + 1, f"{name.name}_rowid", (rowid.position,), (False,), True)
-    made = c.owned(
-        TableDesc(
-            first,
-            c.info.database_id,
-            schema_id,
-            name.name,
-            (*columns, rowid),
-            len(columns) + 1,
-            primary,
-            False,
-        )
-    )
+    rowid, primary = rowid_key(name.name, columns, len(columns), first + 1)
+    place = c.info.database_id, schema_id, name.name
+    made = c.owned(TableDesc(first, *place, (*columns, rowid), len(columns) + 1, primary, False))
     made = with_storage(c, with_persistence(c, made, node.persistence), node.storage)
     c.apply([made])
     return made
@@ -204,7 +180,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     if made is None:
         return "CREATE MATERIALIZED VIEW"
     count = await _fill(c, made, node.query) if node.with_data else 0
-    c.apply([msgspec.structs.replace(made, query=query, populated=node.with_data)])
+    c.apply([replace(made, query=query, populated=node.with_data)])
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 
 
@@ -214,12 +190,8 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     assert isinstance(found, TableDesc)
     if node.concurrently:
         _check_concurrent_refresh(found, node)
-    indexes = (found.primary, *found.indexes)
-    first = await c.new_ids(len(indexes))
-    for index in indexes:
-        c.discard(found, index)
-    primary, *others = (msgspec.structs.replace(index, id=first + at) for at, index in enumerate(indexes))
-    empty = msgspec.structs.replace(found, primary=primary, indexes=tuple(others), query=None)
+    empty = await c.with_new_index_ids(replace(found, query=None))
+    c.discard(found, *found.all_indexes)
     c.apply([empty])
     if node.with_data:
         assert found.query is not None
@@ -229,7 +201,7 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
             await _fill(c, empty, query)
         finally:
             c.info = info
-    c.apply([msgspec.structs.replace(empty, query=found.query, populated=node.with_data)])
+    c.apply([replace(empty, query=found.query, populated=node.with_data)])
     return "REFRESH MATERIALIZED VIEW"
 
 

@@ -29,17 +29,17 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     DefaultAcl,
     FunctionDesc,
-    SchemaDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
+    undefined_column,
 )
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.owners import store_acls
 from txndb.sql.ddl.roles import find_role, grantee_id
 from txndb.sql.ddl.routines import find_routine
-from txndb.sql.ddl.schemas import find_owned, find_schema
+from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.acltree import DefaultPrivileges, Grant, Privilege
 
@@ -85,7 +85,7 @@ def _is_of_system(c: DdlContext, node: Grant, name: ast.Name) -> bool:
 
 
 def _all_in(c: DdlContext, node: Grant, name: str) -> Iterator[Owned]:
-    schema = cast(SchemaDesc, find_schema(c, *c.info.schemas_to_search(c.catalog, name)))
+    schema = c.find_schema(*c.info.schemas_to_search(c.catalog, name))
     for found in cast(list[Owned], c.catalog.in_schema(c.info.database_id, schema.id)):
         other = isinstance(found, FunctionDesc) and node.kind == (
             "FUNCTION" if found.procedure else "PROCEDURE"
@@ -174,7 +174,7 @@ class _AclChange:
         for privilege in self._node.privileges:
             for name in privilege.columns:
                 if name not in asked:
-                    raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
+                    raise undefined_column(found.name, name)
                 asked[name] = ordered(asked[name] + _letters(privilege, "column"))
         columns = tuple(
             replace(one, acl=self._limit_to_grantable(found, one.acl, asked[one.name], above))
@@ -216,7 +216,7 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
     letters = "".join(_letters(one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
         c.acl_checker.must_be_member(role)
-        for schema_id in [cast(SchemaDesc, find_schema(c, name)).id for name in node.schemas] or [0]:
+        for schema_id in [c.find_schema(name).id for name in node.schemas] or [0]:
             key = role.id, schema_id, kind
             old = next((d for d in c.database.default_acls if (d.role_id, d.schema_id, d.kind) == key), None)
             old = old or DefaultAcl(await c.new_ids(1), *key, _unchanged(*key))

@@ -16,8 +16,7 @@ from txndb.sql.parse.acltree import Policy
 async def change_policy(c: DdlContext, node: Policy) -> str:
     c.needs("policies", node.pos)
     tag = {"RENAME": "ALTER POLICY", "COMMENT": "COMMENT"}.get(node.verb, f"{node.verb} POLICY")
-    if c.virtual.find(node.table.schema or "pg_catalog", node.table.name) is not None:
-        raise sql_error("42501", f'permission denied: "{node.table.name}" is a system catalog')
+    c.refuse_system_relation(node.table)
     table = find_object(c, "TABLE", node.table, if_exists=node.if_exists)
     if not isinstance(table, TableDesc):
         return tag
@@ -28,10 +27,7 @@ async def change_policy(c: DdlContext, node: Policy) -> str:
     if node.verb == "CREATE":
         old = PolicyDesc(await c.new_ids(1), node.name, node.command, node.permissive)
     if old is None:
-        missing = f'policy "{node.name}" for table "{table.name}" does not exist'
-        if not node.if_exists:
-            raise sql_error("42704", missing)
-        c.note(f"{missing}, skipping")
+        c.missing("42704", f'policy "{node.name}" for table "{table.name}"', node.if_exists)
         return tag
     if node.verb != "DROP":
         made = _changed(c, table, old, node)

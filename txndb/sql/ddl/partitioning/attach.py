@@ -24,11 +24,12 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import row_binder
-from txndb.sql.ddl.foreign_keys import in_temporary_schema, referring, test_rows
+from txndb.sql.ddl.foreign_keys import referring, test_rows
+from txndb.sql.ddl.index_columns import row_codegen
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.partitioning.keys import bound_of
 from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_inherited_checks
-from txndb.sql.executor.codegen import Codegen, Row, batch_filter
+from txndb.sql.executor.codegen import Row, batch_filter
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.partitiontree import ForValues
@@ -71,15 +72,15 @@ async def join_parents(
     if (table := with_inherited_checks(c, table, parents)) != c.catalog.by_id(table.id):
         c.apply([table])
     for parent in parents:
-        await _link(c, table_of(c.catalog, parent.id), table_of(c.catalog, table.id), node.bound)
+        await _link(c, c.current(parent), c.current(table), node.bound)
 
 
 async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForValues | None) -> None:
     c.needs("partitions and children of tables")
     if parent.id in child.parent_ids or parent.id in [one.id for one in hierarchy_of(c.catalog, child)]:
         raise sql_error("42P07", f'"{child.name}" would inherit from "{parent.name}" twice, or from itself')
-    if in_temporary_schema(c, parent) != in_temporary_schema(c, child):
-        code = "42809" if values or in_temporary_schema(c, parent) else "0A000"
+    if c.catalog.is_temporary(parent) != c.catalog.is_temporary(child):
+        code = "42809" if values or c.catalog.is_temporary(parent) else "0A000"
         raise sql_error(code, "a table and its parent must both be temporary, or neither")
     must_fit(c, child, parent)
     child = replace(child, parent_ids=(*child.parent_ids, parent.id))
@@ -102,7 +103,7 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
 
 
 async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
-    gen = Codegen({column.position: column.position for column in table.columns}, 0)
+    gen = row_codegen(table)
     within = batch_filter(gen, (partition_condition(row_binder(c.statement(), table), table),))
 
     async def look(rows: list[Row]) -> None:
@@ -156,7 +157,7 @@ async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDe
     if child.parent_ids or (child.child_ids and not child.strategy):
         raise sql_error("42809", f'"{child.name}" is already a partition, or takes part in inheritance')
     await _link(c, table, child, action.bound)
-    return table_of(c.catalog, table.id)
+    return c.current(table)
 
 
 async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDesc:
@@ -165,7 +166,7 @@ async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDe
     for key in table.foreign_keys:  # a deferred check would no longer see the partition
         c.check_no_pending_checks(table_of(c.catalog, key.table_id), "ALTER TABLE")
     _unlink(c, table, _table(c, action.name))
-    table = table_of(c.catalog, table.id)
+    table = c.current(table)
     for other, key in foreign_keys_to_ancestors(c, table):
         await test_rows(c, other, key)
     return table
@@ -180,4 +181,4 @@ async def inherit(c: DdlContext, table: TableDesc, action: ast.Inherit) -> Table
         await _link(c, parent, table, None)
     else:
         _unlink(c, parent, table)
-    return table_of(c.catalog, table.id)
+    return c.current(table)

@@ -96,11 +96,6 @@ def note_merged(c: DdlContext, check: CheckDesc) -> None:
     c.note(f'merging constraint "{check.name}" with inherited definition')
 
 
-def with_check(table: TableDesc, check: CheckDesc) -> TableDesc:
-    """Return the table with `check` in place of the CHECK of the same name."""
-    return replace(table, checks=tuple(check if one.name == check.name else one for one in table.checks))
-
-
 def with_inherited_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
     """Return a new table with its parents' CHECKs added. It has no rows to validate."""
     made = {check.name: check for check in table.checks}

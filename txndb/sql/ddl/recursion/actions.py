@@ -18,17 +18,17 @@ from txndb.sql.catalog.inheritance import (
     visible_columns,
 )
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.columns import column_of, with_column
+from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import SERIAL
 from txndb.sql.ddl.definitions import Draft, define_check, draft_of
+from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.partitioning.keys import key_columns
 from txndb.sql.ddl.partitioning.merge_attributes import (
     inherited_column,
     must_be_alike,
     must_merge,
     note_merged,
-    with_check,
 )
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import EnableTrigger
@@ -44,16 +44,13 @@ class AlterRecursion:
     def __init__(self, c: DdlContext, perform: Perform, *, only: bool) -> None:
         self._c, self._perform, self._only = c, perform, only
 
-    def _now(self, table: TableDesc) -> TableDesc:
-        return table_of(self._c.catalog, table.id)
-
     def _children(self, table: TableDesc) -> Iterator[TableDesc]:
         """Yield the table's children lazily, so that each descriptor reflects the changes so far."""
         return (table_of(self._c.catalog, one) for one in table.child_ids)
 
     async def _do(self, table: TableDesc, action: ast.AlterAction) -> None:
         self._c.check_no_pending_checks(table, "ALTER TABLE")
-        await self._perform(self._c, self._now(table), action)
+        await self._perform(self._c, self._c.current(table), action)
 
     async def _apply_to_hierarchy(self, table: TableDesc, action: ast.AlterAction) -> None:
         for one in [table] if self._only else reversed(hierarchy_of(self._c.catalog, table)):
@@ -132,11 +129,13 @@ class AlterRecursion:
         if action.column.name in visible_columns(table) or not table.child_ids:
             return
         self._refuse_only(table)
-        column = column_of(self._now(table), action.column.name)
+        column = column_of(self._c.current(table), action.column.name)
         if column.identity:
             raise sql_error("42P16", "cannot add an identity column to a table that has children")
         await self._add_column_to_children(
-            table, column, _definition(inherited_column(self._c, self._now(table), column), action.column)
+            table,
+            column,
+            _definition(inherited_column(self._c, self._c.current(table), column), action.column),
         )
         await self._add_checks_to_children(table)
 
@@ -149,7 +148,7 @@ class AlterRecursion:
                 self._c.note(f'merging definition of column "{own.name}" for child "{child.name}"')
                 continue
             await self._do(child, ast.AddColumn(definition))
-            child = self._now(child)
+            child = self._c.current(child)
             self._c.apply([with_column(child, replace(column_of(child, column.name), local=False))])
             await self._add_column_to_children(child, column, definition)
 
@@ -163,7 +162,7 @@ class AlterRecursion:
             must_merge(self._c, table, given, table, known)
             must_merge(self._c, table, known, table, replace(known, valid=node.valid))
             note_merged(self._c, known)
-            self._c.apply([with_check(table, replace(known, local=True))])
+            self._c.apply([table.with_constraint(known.name, local=True)])
             return
         if table.strategy and isinstance(node, ast.ForeignKey) and self._only:
             raise sql_error("42809", f'cannot use ONLY for foreign key on partitioned table "{table.name}"')
@@ -175,25 +174,20 @@ class AlterRecursion:
         await self._add_checks_to_children(table)
 
     async def _add_checks_to_children(self, before: TableDesc) -> None:
-        for name, check in inheritable_checks(self._now(before)).items():
+        for name, check in inheritable_checks(self._c.current(before)).items():
             if name in inheritable_checks(before):
                 continue
             self._refuse_only(before)
             for child in self._children(before):
                 own = next((one for one in child.checks if one.name == name), None)
                 if own is None:
-                    node = ast.Check(
-                        name,
-                        draft_of(self._c.catalog, check.expression, self._now(before)).syntax,
-                        valid=check.valid,
-                    )
-                    await self._do(child, ast.AddConstraint(node))
+                    draft = draft_of(self._c.catalog, check.expression, self._c.current(before))
+                    await self._do(child, ast.AddConstraint(ast.Check(name, draft.syntax, valid=check.valid)))
                 else:
-                    must_merge(self._c, child, own, self._now(before), check)
+                    must_merge(self._c, child, own, self._c.current(before), check)
                     note_merged(self._c, own)
                 if own is None or child.bound is not None:
-                    made = next(one for one in self._now(child).checks if one.name == name)
-                    self._c.apply([with_check(self._now(child), replace(made, local=False))])
+                    self._c.apply([self._c.current(child).with_constraint(name, local=False)])
                 await self._add_checks_to_children(child)
 
     async def _drop(self, table: TableDesc, action: ast.DropColumn | ast.DropConstraint) -> None:
@@ -201,7 +195,7 @@ class AlterRecursion:
         if isinstance(action, ast.DropColumn):
             _refuse_key_column(table, action.name)
         await self._do(table, action)
-        now = self._now(table)
+        now = self._c.current(table)
         checks = [name for name in inheritable_checks(table) if name not in inheritable_checks(now)]
         columns = [name for name in visible_columns(table) if name not in visible_columns(now)]
         if table.strategy and (checks or columns):
@@ -210,7 +204,7 @@ class AlterRecursion:
             for child in self._children(table):
                 check = inheritable_checks(child).get(name)
                 if check and self._only:
-                    self._c.apply([with_check(child, replace(check, local=True))])
+                    self._c.apply([child.with_constraint(name, local=True)])
                 elif check and not check.local and not parents_with_check(self._c.catalog, child, name):
                     await self._drop(child, ast.DropConstraint(name))
         for name in columns:

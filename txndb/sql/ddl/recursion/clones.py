@@ -16,9 +16,8 @@ from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.constraints import current_table
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import constraint_name, constraint_names
+from txndb.sql.ddl.create import constraint_name
 from txndb.sql.ddl.definitions import define_when
 from txndb.sql.ddl.foreign_keys import test_rows
 from txndb.sql.ddl.recursion.indexes import clone_indexes, register_partitioned_indexes
@@ -40,13 +39,11 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
         )
         for child in children_of(c.catalog, parent):
             new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
-            await clone_indexes(
-                c, current_table(c, parent), current_table(c, child), new=new, cascade=cascade
-            )
+            await clone_indexes(c, c.current(parent), c.current(child), new=new, cascade=cascade)
     for parent in _partitioned(c, before):
         for child in children_of(c.catalog, parent):
-            await _clone_foreign_keys(c, parent, current_table(c, child))
-            await _clone_triggers(c, parent, current_table(c, child))
+            await _clone_foreign_keys(c, parent, c.current(child))
+            await _clone_triggers(c, parent, c.current(child))
     for parent in _partitioned(c, before):
         referenced = bool(c.catalog.referencing(parent.id)) or parent.ancestor_is_referenced
         for child in children_of(c.catalog, parent):
@@ -56,7 +53,7 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
 
 
 def _put(c: DdlContext, table: TableDesc) -> None:
-    if table != current_table(c, table):
+    if table != c.current(table):
         c.apply([table])
 
 
@@ -68,7 +65,7 @@ def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
     """Yield the partitioned tables at or below the changed ones, parents first, each in its current state."""
     for top in _changed(c, before):
         if top.strategy:
-            yield from (current_table(c, one) for one in hierarchy_of(c.catalog, top) if one.strategy)
+            yield from (c.current(one) for one in hierarchy_of(c.catalog, top) if one.strategy)
 
 
 def _check_hierarchy(table: TableDesc) -> None:
@@ -105,7 +102,7 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
     known = {0, *(key.id for key in parent.foreign_keys)}
     _put(c, replace(child, foreign_keys=tuple(key for key in child.foreign_keys if key.parent_id in known)))
     for key in parent.foreign_keys:
-        child = current_table(c, child)
+        child = c.current(child)
         wanted = replace(
             key,
             columns=positions_in(child, parent, key.columns),
@@ -118,23 +115,17 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
             one for one in child.foreign_keys if replace(one, id=key.id, name=key.name, comment="") == wanted
         ]
         if found:
-            made = replace(found[0], parent_id=key.id, deferral=key.deferral)
-            _put(
-                c,
-                replace(
-                    child, foreign_keys=tuple(made if one is found[0] else one for one in child.foreign_keys)
-                ),
-            )
+            _put(c, child.with_constraint(found[0].name, parent_id=key.id, deferral=key.deferral))
         else:
             await _add_foreign_key(c, child, replace(wanted, id=await c.new_ids(1), parent_id=key.id))
 
 
 async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
-    if key.name in constraint_names(table):
+    if key.name in table.constraint_names:
         parts = [table.name, *(table.column_at(position).name for position in key.columns)]
         key = replace(key, name=constraint_name(table, None, parts, "fkey"))
     c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
-    await test_rows(c, current_table(c, table), key)
+    await test_rows(c, c.current(table), key)
 
 
 async def _clone_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:

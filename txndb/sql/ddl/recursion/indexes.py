@@ -13,13 +13,12 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied
 from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
-from txndb.sql.ddl.constraints import add_constraint, current_table
+from txndb.sql.ddl.constraints import add_constraint
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import syntax_of
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.indexes import create_index
-from txndb.sql.ddl.lookup import schema_id_of
 from txndb.sql.parse import ast
 
 
@@ -73,10 +72,6 @@ def _can_attach(
     return kind and _definition(c, child, part) == _definition(c, parent, whole)
 
 
-def _name(c: DdlContext, table: TableDesc, name: str) -> ast.Name:
-    return ast.Name((c.catalog.descriptors[table.schema_id].name, name))
-
-
 async def _make_child_index(
     c: DdlContext, child: TableDesc, parent: TableDesc, whole: IndexDesc
 ) -> IndexDesc:
@@ -90,8 +85,9 @@ async def _make_child_index(
         )
         c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
     else:
-        await create_index(c, replace(_definition(c, parent, whole), table=_name(c, child, child.name)))
-    return current_table(c, child).primary if primary else current_table(c, child).indexes[-1]
+        name = ast.Name((c.catalog.descriptors[child.schema_id].name, child.name))
+        await create_index(c, replace(_definition(c, parent, whole), table=name))
+    return c.current(child).primary if primary else c.current(child).indexes[-1]
 
 
 async def clone_indexes(
@@ -100,10 +96,10 @@ async def clone_indexes(
     """Match a partition's indexes to its parent's. A `new` partition also gets parts for invalid indexes."""
     for part in child.named_indexes:
         if part.parent_id and parent_index(c.catalog, child, part) is None:
-            now = next(one for one in current_table(c, child).named_indexes if one.name == part.name)
+            now = next(one for one in c.current(child).named_indexes if one.name == part.name)
             await drop_objects(c, [Address(child.id, "index", now.id)], cascade=cascade)
     for whole in parent.named_indexes:
-        child = current_table(c, child)
+        child = c.current(child)
         if (whole.valid or new) and _part_of(child, whole) is None:
             free = (one for one in child.named_indexes if one.valid and not one.parent_id)
             found = next((one for one in free if _can_attach(c, child, one, parent, whole)), None)
@@ -111,7 +107,7 @@ async def clone_indexes(
                 await _make_child_index(c, child, parent, whole),
                 recorded=copied(whole.recorded, *INDEX_DEFINITION),
             )
-            c.apply([current_table(c, child).with_index(replace(part, parent_id=whole.stable_id))])
+            c.apply([c.current(child).with_index(replace(part, parent_id=whole.stable_id))])
 
 
 def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
@@ -119,10 +115,9 @@ def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
 
 
 def _index(c: DdlContext, name: ast.Name) -> tuple[TableDesc, IndexDesc]:
-    schema_id = schema_id_of(c.catalog, c.info, name)
-    found = c.catalog.index(c.info.database_id, name.name, schema_id)
+    found = c.index(name)
     if found is None:
-        code = "42P17" if c.catalog.name_taken(c.info.database_id, schema_id, name.name) else "42P01"
+        code = "42P17" if c.relation(name) else "42P01"
         raise sql_error(code, f'index "{name}" does not exist')
     return found
 
