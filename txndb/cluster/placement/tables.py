@@ -19,8 +19,8 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.ddl.spans import key_text
 from txndb.sql.session.cluster import RangeShape
-from txndb.sql.session.planning.asof import EPOCH_2000_US
 from txndb.sql.types.core import lookup_type
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 Rows = list[tuple[Any, ...]]
 _COLUMNS: Final = {
@@ -133,7 +133,7 @@ class InternalTables:
             for member in one.config.members:
                 found, (view,) = held.get((one.range_id, member)), views_of([node_of(member)], views)
                 state = "empty" if view.live and not (found and found.descriptor) else _liveness(view)
-                closed = physical_us(found.closed_ts) - EPOCH_2000_US if found and found.closed_ts else None
+                closed = physical_us(found.closed_ts) - UNIX_EPOCH_US if found and found.closed_ts else None
                 rows.append(
                     (
                         one.range_id,

@@ -27,10 +27,11 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block, reading
-from txndb.sql.session.planning.asof import EPOCH_2000_US, as_of_timestamp
+from txndb.sql.session.planning.asof import as_of_timestamp
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.representations import NAME_BYTES_MAX
 from txndb.versions import Since
 
@@ -104,7 +105,7 @@ def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
 
 
 def _row(backup: Manifest) -> tuple[Any, ...]:
-    times = (physical_us(Timestamp(at)) - EPOCH_2000_US for at in (backup.since, backup.at))
+    times = (physical_us(Timestamp(at)) - UNIX_EPOCH_US for at in (backup.since, backup.at))
     kind, size = "incremental" if backup.base else "full", sum(file.size for file in backup.files)
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
 

@@ -123,19 +123,14 @@ async def _as_superuser(
     handler: Handler, session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
 ) -> Result:
     context = session.context
-    if (
-        context.info.role_id != ROOT_ROLE_ID
-    ):  # root needs no catalog lookup, because the cluster may be in need of repair
+    # Root needs no catalog lookup, because the cluster may be in need of repair.
+    if context.info.role_id != ROOT_ROLE_ID:
         async with context.looking(block) as catalog:
             context.info.acl_checker(catalog).must_be_superuser("run this statement")
     result = await handler(session, node, source, params, block)
     if not result.tag.startswith("SHOW"):
         session.services.statements.log(audit_line(context, source.text))
     return result
-
-
-async def _copy(session: Session, node: ast.Copy, source: Source, params: Any, block: Block | None) -> Result:
-    return await start_copy(session, node, block)
 
 
 _HANDLERS: dict[type, Handler] = {
@@ -172,7 +167,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.LockTables: lock_tables,
     ast.Listen: listen,
     ast.Notify: notify,
-    ast.Copy: _copy,
+    ast.Copy: start_copy,
     ast.DeclareCursor: declare,
     ast.FetchCursor: fetch,
     ast.CloseCursor: close,
@@ -190,7 +185,7 @@ _OPEN_TO_ALL_ROLES: set[Handler] = {
     *(*_WITHOUT_EXPRESSIONS, set_constraints),
     *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
     *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
-    *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, _copy),
+    *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, start_copy),
 }
 """These handlers need no privilege or check privileges themselves. All others are for superusers only."""
 _WRITING = (ast.AlterSettings, ast.Copy, *STATEMENTS)

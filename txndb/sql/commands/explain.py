@@ -29,7 +29,6 @@ _EXPLAIN_OPTIONS = words("analyze verbose costs settings buffers wal timing summ
 async def explain_statement(
     session: Session, node: ast.Explain, source: Source, params: Any, block: Block | None
 ) -> Result:
-    """EXPLAIN."""
     inner = node.statement
     if not isinstance(inner, PLANNED):
         raise FeatureNotSupportedError("EXPLAIN of this statement is not supported", position=inner.pos)
@@ -41,26 +40,21 @@ async def explain_statement(
             f'unrecognized value for EXPLAIN option "format": "{options["format"]}"',
             position=next(o.pos for o in node.options if o.name == "format"),
         )
-    wrapped = Source(f"EXPLAINED {source.text}", node=inner)
-    wrapped.param_types = source.param_types
+    wrapped = Source(f"EXPLAINED {source.text}", inner, param_types=source.param_types)
     with reading(session.services, block) as used:
         _, found = await session.planner.planned(wrapped, used)
     lines = explain(found.plan)
     facts: dict[str, Any] = {"Plan": parse_plan_lines(lines)}
-    analyzed, traced = (
-        node.analyze or options.get("analyze") in ("on", "true"),
-        options.get("trace") in ("on", "true"),
-    )
+    analyzed = node.analyze or options.get("analyze") in ("on", "true")
+    traced = options.get("trace") in ("on", "true")
     if traced and not analyzed:
         raise sql_error("22023", "EXPLAIN option TRACE requires ANALYZE")
     if traced:  # a trace shows the activity of other sessions
         async with session.context.looking(block) as catalog:
             session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
     if analyzed:
-        run = Source(f"EXPLAINED {source.text}", node=inner)
-        run.param_types = source.param_types
         result, trace = await _timed(
-            session, source.text, partial(session.run_inner, run, params, block), traced
+            session, source.text, partial(session.run_inner, wrapped, params, block), traced
         )
         spent_us = trace.spans[0].end_us - trace.spans[0].start_us
         lines = [*lines, f"Rows: {result.tag.split()[-1]}", f"Execution Time: {spent_us / 1000:.3f} ms"]

@@ -39,7 +39,6 @@ _USERS, _MAINTAINER = 0, 1
 async def lock_tables(
     session: Session, node: ast.LockTables, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """LOCK."""
     if block is None:
         raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
     context = session.context

@@ -29,7 +29,6 @@ from txndb.sql.types.core import ROW_TYPES, SqlType, type_owner
 async def prepare(
     session: Session, node: ast.Prepare, source: Source, _p: Any, block: Block | None
 ) -> Result:
-    """PREPARE."""
     if node.name in session.prepared.by_statement:
         raise sql_error("42P05", f'prepared statement "{node.name}" already exists')
     with reading(session.services, block) as used:
@@ -42,7 +41,7 @@ async def prepare(
             domain = find_domain(statement, name)
             if domain is not None or type_.oid >= ROW_TYPES:
                 constrained.append((number, type_owner(type_.oid) if domain is None else domain.id, name))
-    inner = _with_parameters(Source(f"PREPARED {source.text}", node=node.statement), given)
+    inner = _with_parameters(f"PREPARED {source.text}", node.statement, given)
     made = await session.describe(PreparedStatement(node.name, inner))
     made.constrained = constrained
     made.text = source.text
@@ -50,17 +49,13 @@ async def prepare(
     return Result("PREPARE")
 
 
-def _with_parameters(source: Source, types: tuple[SqlType, ...]) -> Source:
-    source.param_types = types
-    source.kinds = tuple(t.oid for t in types)
-    source.client_params = True
-    return source
+def _with_parameters(text: str, node: ast.Statement | None, types: tuple[SqlType, ...]) -> Source:
+    return Source(text, node, param_types=types, kinds=tuple(t.oid for t in types), client_params=True)
 
 
 async def execute(
     session: Session, node: ast.Execute, source: Source, params: Any, block: Block | None
 ) -> Result:
-    """EXECUTE."""
     found = session.prepared.find(node.name)
     if found is None:
         raise sql_error("26000", f'prepared statement "{node.name}" does not exist')
@@ -92,12 +87,11 @@ async def _test_domains(
         schema = cast(SchemaDesc, catalog.by_id(stored.schema_id))
         name = replace(declared, parts=(schema.name, stored.name))
         tests.append(f"{deparse(ast.Cast(ast.Param(number), name))} IS NULL")
-    query = _with_parameters(Source(f"SELECT {', '.join(tests)}"), prepared.param_types)
+    query = _with_parameters(f"SELECT {', '.join(tests)}", None, prepared.param_types)
     await session.run_inner(query, values, block)
 
 
 async def deallocate(session: Session, node: ast.Deallocate, _s: Source, _p: Any, _b: Any) -> Result:
-    """DEALLOCATE."""
     if node.name is None:
         session.prepared.clear()
         return Result("DEALLOCATE ALL")
@@ -108,7 +102,6 @@ async def deallocate(session: Session, node: ast.Deallocate, _s: Source, _p: Any
 async def declare(
     session: Session, node: ast.DeclareCursor, source: Source, params: Any, block: Block | None
 ) -> Result:
-    """DECLARE."""
     cursors.must_be_supported(node)
     if block is None and not node.hold:
         raise sql_error("25P01", "DECLARE CURSOR can only be used in transaction blocks")
@@ -144,7 +137,6 @@ async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, bl
 
 
 async def close(session: Session, node: ast.CloseCursor, _s: Source, _p: Any, _b: Any) -> Result:
-    """CLOSE."""
     if node.name is not None and node.name in session.queries.portals:
         session.close_portal(node.name)
         return Result("CLOSE CURSOR")
@@ -165,14 +157,12 @@ async def listen(session: Session, node: ast.Listen, _s: Source, _p: Any, block:
 
 
 async def notify(session: Session, node: ast.Notify, _s: Source, _p: Any, block: Block | None) -> Result:
-    """NOTIFY."""
     session.context.info.running = block
     session.inbox.notify(node.channel, node.payload)
     return Result("NOTIFY")
 
 
 async def discard(session: Session, node: ast.Discard, _s: Source, _p: Any, block: Block | None) -> Result:
-    """DISCARD."""
     if node.target == "ALL":
         session.prepared.clear()
         session.queries.end()

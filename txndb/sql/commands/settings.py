@@ -28,7 +28,6 @@ from txndb.sql.session.settings import AUTHORIZATION, GUARDED, ROLE, display_nam
 async def set_setting(
     session: Session, node: ast.SetParameter, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """SET."""
     name = node.name
     value = _set_value(node)
     if node.local and block is None:
@@ -59,7 +58,6 @@ def _set_value(node: ast.SetParameter) -> str | None:
 async def reset_setting(
     session: Session, node: ast.ResetParameter, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """RESET."""
     settings = session.context.settings
     if node.name is None:
         settings.reset_all()
@@ -74,7 +72,6 @@ async def reset_setting(
 async def show_setting(
     session: Session, node: ast.ShowParameter, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """SHOW."""
     parameters = FunctionParameters(session.transactions)
     if node.name == "all":
         rows: list[tuple[Any, ...]] = [(one.name, parameters.show(key), "") for key, one in SETTINGS.items()]

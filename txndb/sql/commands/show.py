@@ -34,7 +34,6 @@ _DETAIL_COLUMNS = (
 async def show_ranges(
     session: Session, node: ast.ShowRanges, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """SHOW RANGES."""
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
     _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
@@ -42,15 +41,8 @@ async def show_ranges(
     for one in await session.services.admin.ranges(start, end):
         keys = key_text(catalog, one.start), key_text(catalog, one.end)
         marks = (_array_text(one.dead), _array_text(one.learning), one.missing)
-        rows.append(
-            (
-                one.range_id,
-                *keys,
-                one.leaseholder,
-                _array_text(one.replicas),
-                *(marks if node.details else ()),
-            )
-        )
+        row = (one.range_id, *keys, one.leaseholder, _array_text(one.replicas))
+        rows.append(row + marks if node.details else row)
         said = [
             f"{column.name} {mark}"
             for column, mark in zip(_DETAIL_COLUMNS, marks, strict=True)

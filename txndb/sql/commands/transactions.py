@@ -46,7 +46,6 @@ def _chain(transactions: Transactions, ended: Block) -> None:
 
 
 async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block: Block | None) -> Result:
-    """COMMIT."""
     _check_in_block(session, "COMMIT", node.chain)
     if block is None:
         return Result("COMMIT")
@@ -69,7 +68,6 @@ async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block:
 
 
 async def rollback(session: Session, node: ast.Rollback, _s: Source, _p: Any, block: Block | None) -> Result:
-    """ROLLBACK."""
     _check_in_block(session, "ROLLBACK", node.chain)
     if block is not None:
         session.transactions.leave(keep_settings=False)
@@ -88,7 +86,6 @@ def _in_block(block: Block | None, what: str) -> Block:
 async def savepoint(
     session: Session, node: ast.Savepoint, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """SAVEPOINT."""
     settings = session.context.settings
     _in_block(block, "SAVEPOINT").savepoint(node.name, settings.values, settings.replaced)
     return Result("SAVEPOINT")
@@ -123,17 +120,9 @@ async def set_transaction(
 ) -> Result:
     """SET TRANSACTION, and SET SESSION CHARACTERISTICS."""
     if node.session:
-        if node.modes.read_only is not None:
-            value = "on" if node.modes.read_only else "off"
-            session.context.settings.set_for("default_transaction_read_only", value, local=False)
-        if node.modes.deferrable is not None:
-            session.context.settings.set_for(
-                "default_transaction_deferrable", str(node.modes.deferrable), local=False
-            )
-        if node.modes.isolation is not None:
-            session.context.settings.set_for(
-                "default_transaction_isolation", node.modes.isolation, local=False
-            )
+        for mode in ("read_only", "deferrable", "isolation"):
+            if (value := getattr(node.modes, mode)) is not None:
+                session.context.settings.set_for(f"default_transaction_{mode}", str(value), local=False)
         session.transactions.settings_changed()
     elif block is None:
         session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")

@@ -208,9 +208,8 @@ class Reference:
             return
         ties = [tie_of(key) for key in gone]
         await txn_of(x).lock(ties)
-        for (
-            tie
-        ) in ties:  # so that the next transaction to lock it reads no earlier, even with wrong clocks (T5)
+        # The next transaction to lock a deleted tie reads no earlier, even with wrong clocks (T5).
+        for tie in ties:
             txn_of(x).delete(tie)
         action = self.desc.on_update if new else self.desc.on_delete
         if action == "a" and x.deferred.is_deferred(self.desc.id, self.desc.deferral):

@@ -6,13 +6,12 @@ for existing keys read the buffer.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Sequence
 
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.modify.modify_table import ModifyTable
+from txndb.sql.executor.operators.base import Rows
 from txndb.txn.api import Lock, Txn
-
-if TYPE_CHECKING:
-    from txndb.sql.executor.context import ExecContext
 
 
 class CteWriteBuffer:
@@ -55,7 +54,11 @@ class CteWriteBuffer:
                 self._txn.put(key, value)
 
 
-async def run_with_ctes(x: ExecContext, changes: Sequence[tuple[int, Any]], run: Any) -> Any:
+async def run_with_ctes(
+    x: ExecContext,
+    changes: Sequence[tuple[int, ModifyTable]],
+    run: Callable[[ExecContext], Awaitable[tuple[int, Rows]]],
+) -> tuple[int, Rows]:
     """Run the CTEs in order, storing their RETURNING rows by number, and then `run`, the main statement."""
     txn = x.txn
     assert txn is not None  # DML always has a transaction

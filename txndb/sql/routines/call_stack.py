@@ -40,6 +40,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION, ROLE
+from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
 from txndb.sql.types.nested.records import type_of_record
 from txndb.txn.api import ReadView
@@ -325,12 +326,4 @@ def in_use(what: str, table: str) -> SqlError:
 
 
 _CATCHABLE: Final = (SqlError, FeatureNotSupportedError, LockTimeoutError)
-_NOT_IN_FUNCTIONS: Final = (
-    ast.Begin,
-    ast.Commit,
-    ast.Rollback,
-    ast.Savepoint,
-    ast.Release,
-    ast.RollbackTo,
-    ast.Copy,
-)
+_NOT_IN_FUNCTIONS: Final = (*TRANSACTION_CONTROL, ast.Copy)

@@ -56,10 +56,10 @@ class Activation:
         return declared if fields_of(self.call_stack.catalog(), declared) == actual.fields else actual
 
     def _source(self, sql: pl.Sql) -> Source:
-        source = Source(sql.text, node=sql.node)
-        source.param_types = tuple(map(self._type_now, range(len(self.values))))
-        source.variables = replace(self.program.body.given, slots=sql.slots)
-        return source
+        types = tuple(map(self._type_now, range(len(self.values))))
+        return Source(
+            sql.text, sql.node, param_types=types, variables=replace(self.program.body.given, slots=sql.slots)
+        )
 
     def planned(self, sql: pl.Sql) -> PlannedStatement:
         """The plan of one of the function's statements."""
@@ -158,16 +158,14 @@ class Activation:
         types = tuple(type_of_record(v) if t == RECORD and v is not None else t for v, t in given)
         answer = StatementOutcome(0, [], None)
         for node in self.call_stack.context.services.parsed(text):
-            source = Source(text[node.pos - 1 : node.end], node=node)
-            source.param_types, source.kinds = types, ("dynamic", *types)
+            source = Source(text[node.pos - 1 : node.end], node, param_types=types, kinds=("dynamic", *types))
             if (
                 slots
                 or not isinstance(node, PLANNED)
                 or any(isinstance(n, ast.Param) and n.index > len(given) for n in nodes_in(node))
             ):
-                source.variables = Variables(
-                    slots, len(sql.using)
-                )  # other statements share the node's plan cache
+                # Other statements share the node's plan cache.
+                source.variables = Variables(slots, len(sql.using))
             if isinstance(node, PLANNED):
                 answer = self._run(self.call_stack.plan(source), values, 0)
             else:

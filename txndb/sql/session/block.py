@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import msgspec
+
 from txndb.errors import (
     InternalError,
     LockTimeoutError,
@@ -23,7 +25,7 @@ from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey, older_spelling
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.virtual import EndsWithTransaction
-from txndb.sql.executor.deferred import Deferred
+from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
@@ -36,44 +38,21 @@ TELLS_NOTHING = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without validation."""
 
 
-class SavepointMark:
+class SavepointMark(msgspec.Struct, kw_only=True):
     """One SAVEPOINT: the write buffer's mark and the other state that a rollback restores."""
 
-    __slots__ = (
-        "advisory",
-        "audited",
-        "catalog",
-        "deferred",
-        "garbage",
-        "local_settings",
-        "locks",
-        "mark",
-        "name",
-        "pending_notifies",
-        "settings",
-        "writes_refused",
-    )
-
-    def __init__(
-        self,
-        name: str,
-        mark: int,
-        block: Block,
-        settings: dict[str, str],
-        local_settings: dict[str, str | None],
-    ) -> None:
-        self.name = name
-        self.mark = mark
-        self.locks = block.txn.lock_mark() if block.txn is not None else LockMark()
-        self.advisory = block.locks.mark() if block.locks is not None else 0
-        self.catalog = block.catalog
-        self.audited = block.audited
-        self.garbage = len(block.garbage)
-        self.deferred = block.deferred.mark()
-        self.pending_notifies = len(block.pending_notifies) if block.pending_notifies is not None else 0
-        self.writes_refused = block.writes_refused
-        self.settings = dict(settings)
-        self.local_settings = dict(local_settings)
+    name: str
+    mark: int
+    locks: LockMark
+    advisory: int
+    catalog: Catalog | None
+    audited: tuple[str, ...]
+    garbage: int
+    deferred: Mark
+    pending_notifies: int
+    writes_refused: bool
+    settings: dict[str, str]
+    local_settings: dict[str, str | None]
 
 
 class Block:
@@ -335,9 +314,8 @@ class Block:
         """Check, before returning any data, that a snapshot's timestamp lies within its lease (rules D1, S2)."""
         if self.lease is None:
             return
-        if (
-            self.snapshot is None or self.uses_sequences
-        ):  # RESTART or DROP may have deleted a counter meanwhile
+        # RESTART or DROP may have deleted a sequence's counter meanwhile.
+        if self.snapshot is None or self.uses_sequences:
             self.check_not_ended()
         if self.snapshot is None:
             return
@@ -378,9 +356,8 @@ class Block:
     def release(self) -> None:
         """Release the catalog lease and the transaction's advisory locks."""
         if self.lease is not None:
-            self.services.leases.release(
-                self.lease, Timestamp(0)
-            )  # `check_lease` noted a snapshot's timestamp
+            # `check_lease` has noted a snapshot's timestamp.
+            self.services.leases.release(self.lease, Timestamp(0))
             self.lease = None
         if self.locks is not None:
             self.releasing = self.locks.end_transaction()
@@ -448,8 +425,21 @@ class Block:
 
     def savepoint(self, name: str, settings: dict[str, str], local_settings: dict[str, str | None]) -> None:
         """Run SAVEPOINT."""
-        mark = self.txn.savepoint() if self.txn is not None else 0
-        self.savepoints.append(SavepointMark(name, mark, self, settings, local_settings))
+        mark = SavepointMark(
+            name=name,
+            mark=self.txn.savepoint() if self.txn is not None else 0,
+            locks=self.txn.lock_mark() if self.txn is not None else LockMark(),
+            advisory=self.locks.mark() if self.locks is not None else 0,
+            catalog=self.catalog,
+            audited=self.audited,
+            garbage=len(self.garbage),
+            deferred=self.deferred.mark(),
+            pending_notifies=len(self.pending_notifies or ()),
+            writes_refused=self.writes_refused,
+            settings=dict(settings),
+            local_settings=dict(local_settings),
+        )
+        self.savepoints.append(mark)
 
     def _find(self, name: str) -> int:
         for i in range(len(self.savepoints) - 1, -1, -1):
@@ -477,10 +467,7 @@ class Block:
         del self.savepoints[at + 1 :]
         if self.locks is not None:
             self.releasing = self.locks.rollback_to(found.advisory)
-        if found.catalog is not None:
-            self.catalog = found.catalog
-        else:
-            self.catalog = self.base
+        self.catalog = self.base if found.catalog is None else found.catalog
         self.audited = found.audited
         del self.garbage[found.garbage :]
         self.deferred.back_to(found.deferred)

@@ -7,15 +7,19 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any
 
 from txndb.ids import physical_us
 from txndb.sql import types
+from txndb.sql.binder.coerce import coerce
+from txndb.sql.binder.dml import no_rows
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
-from txndb.sql.executor.constants import constant_row
+from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.executor.routine_runtime import routines_of
@@ -30,9 +34,8 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.timeouts import Timeouts
 from txndb.sql.types.core import SqlType
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zones import session_zone
-
-EPOCH_2000_US: Final = 946_684_800_000_000
 
 
 class SessionContext:
@@ -43,14 +46,16 @@ class SessionContext:
         self.info = info
         self.settings = settings
         self.sequences = SequenceState(services.sequences, info)
-        self.locks = info.locks = AdvisoryLocks(services, info, lambda: self.waits.lock_us)
+        self.locks = info.locks = AdvisoryLocks(
+            services.locks, services.notifications, info, lambda: self.waits.lock_us
+        )
         self.inbox = info.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
         self.identity = info.identity = Identity(role, self.functions, settings)
         settings.permit = self.identity.permit
         self.env = types.EvalContext(
-            clock_us=lambda: services.wall_us() - EPOCH_2000_US,
+            clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
             random=services.random,
             random_bytes=services.random_bytes,
             names=CatalogNames(self.functions),
@@ -121,9 +126,9 @@ class SessionContext:
             or tracking.noted is not lease.noted
         ):
             tracking = self.use_catalog(catalog, block)
-        env.statement_time_us = now = self.services.wall_us() - EPOCH_2000_US
+        env.statement_time_us = now = self.services.wall_us() - UNIX_EPOCH_US
         if block.txn is not None:
-            env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
+            env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
         elif block.explicit:
             if not block.time_us:
                 block.time_us = now
@@ -135,27 +140,22 @@ class SessionContext:
     def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
         """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""
         if block.txn is not None:
-            self.env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
+            self.env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
         x = self._new(block, self.use_catalog(catalog, block), params)
         x.work.watchers = routines_of(self.env).watchers
         return x
 
     def _new(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:
         view = StatementView(block.txn) if block.reads_committed and block.txn is not None else block.view
-        x = ExecContext(
-            view,
-            params,
-            self.env,
-            tracking,
-            block.txn,
-            self.services.budget,
-            block.deferred,
-        )
+        x = ExecContext(view, params, self.env, tracking, block.txn, self.services.budget, block.deferred)
         x.work.block = block
         return x
 
     def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Any]:
         """Evaluate expressions without columns as the given types (for EXECUTE's arguments)."""
-        catalog = self.functions.catalog
-        make = constant_row(catalog, self.info, self.services.virtual, self.env, exprs, targets)
-        return make()
+        st = BindContext(self.functions.catalog, self.info, self.services.virtual, [], self.env)
+        binder = ExprBinder(st, Scope(), no_rows, clause="this expression")
+        bound = [
+            coerce(st, binder.bind(e), t, "a", position=e.pos) for e, t in zip(exprs, targets, strict=True)
+        ]
+        return row_tuple(Codegen({}, 0), bound)((), (), self.env)

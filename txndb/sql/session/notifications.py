@@ -22,6 +22,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import TEXT, VOID
+from txndb.txn.api import KV
 from txndb.versions import Since
 
 PAYLOAD_BYTES_MAX: Final = 7_999
@@ -42,14 +43,6 @@ class Notification(NamedTuple):
     payload: str
 
 
-class HasVersion(Protocol):
-    """A source of the cluster version."""
-
-    @property
-    def version_in_use(self) -> int:
-        """The newest version whose messages all members understand."""
-
-
 class Listener(Protocol):
     """A receiver of notifications."""
 
@@ -60,15 +53,15 @@ class Listener(Protocol):
 class Notifications:
     """The listeners on one node."""
 
-    def __init__(self, cluster: HasVersion) -> None:
-        self._cluster = cluster
+    def __init__(self, kv: KV) -> None:
+        self._kv = kv
         self._listeners: dict[tuple[int, str], dict[Listener, None]] = {}
         self.broadcast: Callable[[int, list[Notification]], None] = lambda database_id, sent: None
         """Sends notifications to the other nodes."""
 
     def must_reach_all(self, what: str) -> None:
         """Raise 0A000 while any node runs a release that does not forward notifications."""
-        if self._cluster.version_in_use < Since.NOTIFY:
+        if self._kv.version_in_use < Since.NOTIFY:
             raise FeatureNotSupportedError(
                 f"{what} cannot be used before all members of the cluster run this release",
                 hint="See txndb_cluster_version in /metrics.",

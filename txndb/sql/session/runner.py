@@ -45,7 +45,7 @@ class QueryRunner:
 
     async def read(self, source: Source, params: Sequence[object]) -> Result:
         """Run an autocommit query at a snapshot."""
-        described_columns = len(self._context.notices)
+        notice_count = len(self._context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self._transactions.new_block(read_only=True)
             block.must_be_newest = attempt > 0
@@ -60,7 +60,7 @@ class QueryRunner:
                 found = await block.error_to_report(error)
                 if attempt == ATTEMPTS_MAX - 1 or not isinstance(found, RetryError):
                     raise found from None
-                del self._context.notices[described_columns:]
+                del self._context.notices[notice_count:]
                 if self._context.locks.taken_by_statement:
                     await self._context.locks.release_statement_locks()
             finally:

@@ -12,11 +12,10 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
-from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
-from txndb.sql.parse import ast
+from txndb.sql.parse import ast, parse
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
 from txndb.sql.session.cluster import ClusterControl, RangeShape
@@ -225,14 +224,9 @@ class SqlServices:
 
     def parsed(self, sql: str) -> list[ast.Statement]:
         """Return the statements of a text. Short texts are cached."""
-        from txndb.sql.parse import parse
-
         found: list[ast.Statement] | None = self.syntax.get(sql)
         if found is None:
             found = parse(sql)
             if len(sql) <= SYNTAX_TEXT_MAX:
                 self.syntax.put(sql, found)
         return found
-
-
-__all__ = ["Admin", "Cache", "Executable", "NoAdmin", "SqlServices"]

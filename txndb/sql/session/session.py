@@ -214,13 +214,13 @@ class Session:
         """Run an internal statement and discard its notices."""
         source = make_source(self.services, sql, lift=False)
         node = self.planner.node(source)
-        described_columns = len(self.notices)
+        notice_count = len(self.notices)
         try:
             if isinstance(node, PLANNED):
                 return await self.run_inner(source, (), block)
             return await self.utilities.run(self, node, source, (), block)
         finally:
-            del self.notices[described_columns:]
+            del self.notices[notice_count:]
 
     def _refuse_failed(self, source: Source) -> None:
         if not isinstance(self.planner.parse(source)[0], ast.Rollback | ast.RollbackTo | ast.Commit):
@@ -281,7 +281,7 @@ class Session:
         """Run several statements in one implicit transaction, unless they control transactions themselves. The first
         statement's time counts from `since_s`, as for `Guard.run`."""
         for node in statements:
-            source = Source(sql[node.pos - 1 : node.end], node=node, offset=0)
+            source = Source(sql[node.pos - 1 : node.end], node=node)
             control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
             if self.transactions.current is None and not control:
                 self.transactions.open_implicit()

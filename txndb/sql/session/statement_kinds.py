@@ -10,16 +10,8 @@ from txndb.sql.parse.backuptree import BackupStatement
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and DML. All others are utility statements."""
 
-_NEED_NO_TRANSACTION: Final = (
-    ast.Begin,
-    ast.Commit,
-    ast.Rollback,
-    ast.Savepoint,
-    ast.Release,
-    ast.RollbackTo,
-    ast.DeclareCursor,
-    ast.LockTables,
-)
+TRANSACTION_CONTROL: Final = (ast.Begin, ast.Commit, ast.Rollback, ast.Savepoint, ast.Release, ast.RollbackTo)
+_NEED_NO_TRANSACTION: Final = (*TRANSACTION_CONTROL, ast.DeclareCursor, ast.LockTables)
 
 
 def runs_alone(node: ast.Statement) -> str:

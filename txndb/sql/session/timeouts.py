@@ -30,15 +30,6 @@ MS: Final = 1000
 class Timeouts:
     """A session's timeouts, in seconds except for `lock_us`, which the key-value layer takes. Zero means no limit."""
 
-    __slots__ = (
-        "has_idle_timeout",
-        "idle_s",
-        "idle_transaction_s",
-        "lock_us",
-        "statement_s",
-        "transaction_s",
-    )
-
     def __init__(self, settings: Settings) -> None:
         self.statement_s = int(settings.get("statement_timeout")) / MS
         self.transaction_s = int(settings.get("transaction_timeout")) / MS

@@ -240,7 +240,7 @@ class Transactions:
         """
         age: Age | None = None
         deadline = RetryDeadline(lock_wait_us)
-        described_columns = len(self.context.notices)
+        notice_count = len(self.context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self.new_block(age=age)
             block.must_be_newest = attempt > 0
@@ -250,12 +250,11 @@ class Transactions:
                 return await self.run_once(block, work)
             except RetryError as error:
                 deadline.check_deadline(error)
-                del self.context.notices[described_columns:]
+                del self.context.notices[notice_count:]
                 if self.context.locks.taken_by_statement:
                     await self.context.locks.release_statement_locks()
-                clear_frames(
-                    error.__traceback__
-                )  # the frames would hold the rows read and written until a late garbage collection
+                # The frames would hold the rows read and written until a late garbage collection.
+                clear_frames(error.__traceback__)
                 if attempt == ATTEMPTS_MAX - 1:
                     raise
         raise AssertionError("unreachable")

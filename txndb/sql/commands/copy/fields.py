@@ -56,7 +56,6 @@ class TextFields:
         self._field = re.compile(rf"((?>[^\\{delimiter}]++|\\.|\\\Z)*+)(?:{delimiter}|\Z)", re.DOTALL)
 
     def columns(self, records: list[str], width: int) -> list[Column] | None:
-        """The fields of many records, by column."""
         delimiter, null = self._delimiter, self._null
         text = "\n".join(records)
         if "\\" not in text:
@@ -70,7 +69,6 @@ class TextFields:
         ]
 
     def fields(self, record: str) -> list[Field]:
-        """The fields of one record."""
         found: list[Field] = []
         at = 0
         while True:
@@ -126,7 +124,6 @@ class CsvFields:
         self._force_null = layout.force_null
 
     def columns(self, records: list[str], width: int) -> list[Column] | None:
-        """The fields of many records, by column."""
         columns: list[Column] | None
         if any(self._quote in record for record in records):
             columns = _by_column(self._rows(records), width)
@@ -138,13 +135,11 @@ class CsvFields:
         return columns
 
     def fields(self, record: str) -> list[Field]:
-        """The fields of one record."""
         found = self._split_quoted(record)
         forced = len(self._force_null)
         return [self._apply_force((f,), at)[0] if at < forced else f for at, f in enumerate(found)]
 
     def names(self, record: str) -> list[Field]:
-        """The fields of a header line, to which the FORCE options do not apply."""
         return self._split_quoted(record)
 
     def _apply_force(self, column: Column, at: int) -> Column:

@@ -72,7 +72,6 @@ class TextSplitter:
         """Whether those pieces may contain an end marker or a line end of another style."""
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        """See `RecordSplitter.feed`."""
         text, self._held = self._held + text, ""
         if not last and not broken:
             whole = _whole_escapes(text)
@@ -97,7 +96,6 @@ class TextSplitter:
         return records
 
     def unfinished(self) -> str:
-        """See `RecordSplitter.unfinished`."""
         return "".join(self._open)
 
     def _join_lines(self, lines: list[str], escaped: bool) -> list[str]:
@@ -173,7 +171,6 @@ class CsvSplitter:
         self._special = False
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        """See `RecordSplitter.feed`."""
         text, self._held = self._held + text, ""
         if not last and not broken and text.endswith("\r"):
             text, self._held = text[:-1], "\r"
@@ -190,7 +187,6 @@ class CsvSplitter:
         return records
 
     def unfinished(self) -> str:
-        """See `RecordSplitter.unfinished`."""
         return "".join(self._open)
 
     def _split_first(self, text: str, records: list[str]) -> str:

@@ -49,7 +49,7 @@ PIECE_BYTES_MAX = 16 * 1024
 """This much input is parsed at once, in a few milliseconds, before the node's other tasks get a turn."""
 
 
-async def start_copy(session: Session, node: ast.Copy, block: Block | None) -> Result:
+async def start_copy(session: Session, node: ast.Copy, _s: Source, _p: object, block: Block | None) -> Result:
     """Start a COPY. The result holds the object through which the caller sends or receives the data."""
     if node.direction == "FROM":
         return await _copy_from(session, node, block)

@@ -7,7 +7,7 @@ from typing import Any
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import Partitions
+from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
 from txndb.sql.executor.sizes import rows_bytes
@@ -53,7 +53,9 @@ class Distinct(Operator):
                 yield rows
 
 
-async def _first(x: ExecContext, hold: Any, refs: Any) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
+async def _first(
+    x: ExecContext, hold: MemoryAccount, refs: list[Ref]
+) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
     """Yield the first row of each key of one partition, with its position in the input."""
     seen: set[Any] = set()
     for ref in refs:

@@ -13,11 +13,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple
 
 from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_error
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionHost, SessionId, SessionLease
+from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
 LOOK_AGAIN_S: Final = 1.0
@@ -37,22 +37,6 @@ class LockRequest(NamedTuple):
     of_transaction: bool = False
 
 
-class AdvisoryServices(Protocol):
-    """The node services that advisory locks need."""
-
-    @property
-    def locks(self) -> AdvisoryLockTable:
-        """The stored locks."""
-
-    @property
-    def notifications(self) -> Notifications:
-        """The channel that announces released locks."""
-
-    @property
-    def host(self) -> SessionHost:
-        """The node."""
-
-
 class AdvisoryWaiter:
     """A listener for the release of a lock."""
 
@@ -68,10 +52,15 @@ class AdvisoryLocks:
     """The advisory locks that one session holds."""
 
     def __init__(
-        self, services: AdvisoryServices, info: SessionInfo, lock_wait_us: Callable[[], int]
+        self,
+        table: AdvisoryLockTable,
+        notifications: Notifications,
+        info: SessionInfo,
+        lock_wait_us: Callable[[], int],
     ) -> None:
         self._lock_wait_us = lock_wait_us
-        self._services = services
+        self._table = table
+        self._notifications = notifications
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
         self._session: dict[tuple[bytes, bool], int] = {}
@@ -129,12 +118,12 @@ class AdvisoryLocks:
 
     async def _try_store(self, call: LockRequest, lock_wait_us: int) -> bool:
         """Store the lock and return whether it was acquired. An error or a cancel leaves nothing stored."""
-        table = self._services.locks
+        table = self._table
         if self._me is None:
             self.advisory_lease = await table.join()
-            self._me = SessionId(self._services.host.node, self.advisory_lease.number, self._info.backend_pid)
+            self._me = SessionId(table.host.node, self.advisory_lease.number, self._info.backend_pid)
         me, number = self._me, table.new_number()
-        holder = Holder(me, call.shared, number, self._services.host.incarnation)
+        holder = Holder(me, call.shared, number, table.host.incarnation)
         waits = call.act == "take"
         try:
             free = not await table.take(call.name, holder, waits=False)
@@ -148,16 +137,15 @@ class AdvisoryLocks:
         except BaseException as error:
             leaving = table.release_locks([(call.name, number)])
             if waits:
-                self._services.host.spawn(table.forget_wait(me), "advisory locks")
+                table.host.spawn(table.forget_wait(me), "advisory locks")
             self._release_lease()
-            if isinstance(
-                error, LockTimeoutError | SqlError
-            ):  # leave the queue before the client sees the error
+            # The session leaves the queue before the client sees the error.
+            if isinstance(error, LockTimeoutError | SqlError):
                 await asyncio.shield(leaving)
             raise
 
     async def _wait(self, call: LockRequest, holder: Holder, lock_wait_us: int) -> None:
-        table, notifications = self._services.locks, self._services.notifications
+        table, notifications = self._table, self._notifications
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
         waiter, waited = AdvisoryWaiter(), False
@@ -220,7 +208,7 @@ class AdvisoryLocks:
             block.locks, self._bounds_transaction = self, True
 
     def _release_locks(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
-        owed = self._services.locks.release_locks([(one[0], self._numbers.pop(one)) for one in held])
+        owed = self._table.release_locks([(one[0], self._numbers.pop(one)) for one in held])
         self._release_lease()
         return owed
 
@@ -228,7 +216,7 @@ class AdvisoryLocks:
         """Give up the lease if the session no longer needs it."""
         if self._me is not None and not (self._session or self._transaction or self._bounds_transaction):
             self._me = self.advisory_lease = None
-            self._services.locks.leave()
+            self._table.leave()
 
     def mark(self) -> int:
         """Return a savepoint mark for the transaction's locks."""
@@ -256,7 +244,7 @@ class AdvisoryLocks:
 
     def must_hold(self) -> None:
         """Terminate the session if its lease has expired, because other sessions may now hold its locks."""
-        if self.advisory_lease is not None and self._services.locks.is_over(self.advisory_lease):
+        if self.advisory_lease is not None and self._table.is_over(self.advisory_lease):
             raise SessionTimeoutError(
                 "57P01",
                 "terminating connection: its advisory locks were lost",

@@ -148,7 +148,7 @@ class AdvisoryLockTable:
         self, kv: KV, host: SessionHost, wall_us: Callable[[], int], on_release: Callable[[bytes], None]
     ) -> None:
         self._kv = kv
-        self._host = host
+        self.host = host
         self._wall_us = wall_us
         self._on_release = on_release
         self._lease: SessionLease | None = None
@@ -180,7 +180,7 @@ class AdvisoryLockTable:
             self._users -= 1
             raise
         if self._keeper is None or self._keeper.done():
-            self._keeper = self._host.spawn(self._keep(), "advisory locks")
+            self._keeper = self.host.spawn(self._keep(), "advisory locks")
         return self._lease
 
     def leave(self) -> None:
@@ -189,7 +189,7 @@ class AdvisoryLockTable:
 
     async def _renewed(self, lease: SessionLease | None) -> SessionLease:
         """Extend `lease`, or start a new lease if it is None or expired."""
-        key = LEASE_PREFIX + self._host.node.to_bytes(4, "big")
+        key = LEASE_PREFIX + self.host.node.to_bytes(4, "big")
 
         async def renew(txn: Txn) -> SessionLease:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
@@ -291,7 +291,7 @@ class AdvisoryLockTable:
             with suppress(*_FOR_NOW):  # `_keep` retries it
                 await self._delete_released(debt)
 
-        return self._host.spawn(delete_released(), "giving back advisory locks")
+        return self.host.spawn(delete_released(), "giving back advisory locks")
 
     async def _delete_released(self, debt: int) -> None:
         taken = self._undeleted.get(debt)
@@ -325,7 +325,7 @@ class AdvisoryLockTable:
             self._on_release(name)
 
     def _is_mine(self, holder: Holder) -> bool:
-        return holder.session.node == self._host.node and holder.incarnation == self._host.incarnation
+        return holder.session.node == self.host.node and holder.incarnation == self.host.incarnation
 
     async def forget_wait(self, session: SessionId) -> None:
         """Delete the wait record of a session that has stopped waiting."""

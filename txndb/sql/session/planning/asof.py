@@ -16,9 +16,8 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
-
-EPOCH_2000_US = 946_684_800_000_000
 
 
 def as_of_timestamp(
@@ -45,11 +44,11 @@ def as_of_timestamp(
     if text[:1] in ("-", "+"):
         interval = types.parse_text(lookup_type("interval"), text, env)
         shift = builtin.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
-        stamp = now_us - EPOCH_2000_US
+        stamp = now_us - UNIX_EPOCH_US
         moved = shift.fn(env, stamp, interval) if shift.needs else shift.fn(stamp, interval)
-        return _checked(moved + EPOCH_2000_US, now_us, node)
+        return _checked(moved + UNIX_EPOCH_US, now_us, node)
     stamp = types.parse_text(TIMESTAMPTZ, text, env)
-    return _checked(stamp + EPOCH_2000_US, now_us, node)
+    return _checked(stamp + UNIX_EPOCH_US, now_us, node)
 
 
 async def query_timestamp(
@@ -77,7 +76,7 @@ def follower_function(services: SqlServices) -> CatalogFunction:
     """Return `follower_read_timestamp()` for use outside AS OF SYSTEM TIME."""
 
     def at(_context: object) -> int:
-        return physical_us(services.admin.control.follower_timestamp()) - EPOCH_2000_US
+        return physical_us(services.admin.control.follower_timestamp()) - UNIX_EPOCH_US
 
     return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ, at, reads_catalog=False)
 

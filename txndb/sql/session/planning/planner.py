@@ -149,9 +149,8 @@ class Planner:
         if found is None:
             plan, uses, statement = self._plan(catalog, source, block)
             untracked = statement.catalog.tracking(None)
-            for (
-                type_
-            ) in plan.param_types:  # A routine chooses them by the fields that its row variables have.
+            # A routine chooses the parameters' types by the fields that its row variables have.
+            for type_ in plan.param_types:
                 use_type(untracked, type_.oid)
             found = Executable(untracked, plan, uses)
             found.inputs = CacheInputs(statement.catalog)
@@ -200,7 +199,6 @@ class Planner:
             plan = plan_statement(statement, self.node(source), to_run=to_run)
             return plan, frozenset(uses), statement
         except TxndbError:
-            block.use(
-                frozenset(uses)
-            )  # what is wrong may be right in a newer catalog, or in this one no more
+            # What is wrong may be right in a newer catalog, or in this one no more.
+            block.use(frozenset(uses))
             raise

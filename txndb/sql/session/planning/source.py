@@ -2,73 +2,49 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+import msgspec
 
 from txndb.limits import PARAMETERS_MAX
+from txndb.sql.binder.variables import Variables
 from txndb.sql.parse import ast
-from txndb.sql.parse.normalize import Normalized, normalize
+from txndb.sql.parse.normalize import Lifted, Normalized, normalize
 from txndb.sql.plan.physical import Plan
+from txndb.sql.session.api import ColumnInfo
+from txndb.sql.session.services import SqlServices
+from txndb.sql.types.core import INT4, INT8, NUMERIC, SqlType
 
-if TYPE_CHECKING:
-    from txndb.sql.session.api import ColumnInfo
-    from txndb.sql.session.services import SqlServices
-    from txndb.sql.types.core import SqlType
-
-_LIFTED = {"int4": 23, "int8": 20, "numeric": 1700, "unknown": 0}
+_LIFTED = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 
 
 NORMALIZED_CHARS: Final = 512
 """Longer texts are normalised each time."""
 
 
-class Source:
+class Source(msgspec.Struct, eq=False):
     """A statement to plan. `text` is the input of the parser and the key of cached plans."""
 
-    __slots__ = (
-        "absent_params",
-        "client_params",
-        "described_columns",
-        "empty",
-        "kinds",
-        "literals",
-        "node",
-        "normalized",
-        "offset",
-        "param_types",
-        "plan",
-        "sql",
-        "text",
-        "variables",
-    )
-
-    def __init__(
-        self,
-        text: str,
-        *,
-        node: ast.Statement | None = None,
-        normalized: Normalized | None = None,
-        offset: int = 0,
-    ) -> None:
-        self.text = text
-        self.node = node
-        self.normalized = normalized
-        self.literals: tuple[Any, ...] = normalized.literals if normalized is not None else ()
-        self.offset = offset
-        self.empty = False
-        self.plan: Plan | None = None
-        """The plan with which the statement last ran."""
-        self.absent_params = 0
-        """The number of parameters in the text that have no value. The simple protocol allows none."""
-        self.client_params = False
-        """Whether parameters come from a client, so that each must get a type."""
-        self.kinds: tuple[Any, ...] = ()
-        self.param_types: tuple[SqlType | None, ...] = ()
-        self.variables: Any = None
-        """The variables of a function's statement (`binder.variables`), whose plan only the function caches."""
-        self.sql = ""
-        """The client's original text, if literals were lifted from it."""
-        self.described_columns: tuple[ColumnInfo, ...] | None = None
-        """The result columns that were described to the client, if any."""
+    text: str
+    node: ast.Statement | None = None
+    normalized: Normalized | None = None
+    offset: int = 0
+    literals: tuple[Lifted, ...] = ()
+    empty: bool = False
+    plan: Plan | None = None
+    """The plan with which the statement last ran."""
+    absent_params: int = 0
+    """The number of parameters in the text that have no value. The simple protocol allows none."""
+    client_params: bool = False
+    """Whether parameters come from a client, so that each must get a type."""
+    kinds: tuple[Any, ...] = ()
+    param_types: tuple[SqlType | None, ...] = ()
+    variables: Variables | None = None
+    """The variables of a function's statement, whose plan only the function caches."""
+    sql: str = ""
+    """The client's original text, if literals were lifted from it."""
+    described_columns: tuple[ColumnInfo, ...] | None = None
+    """The result columns that were described to the client, if any."""
 
     def restore_literals(self, services: SqlServices) -> None:
         """Put the lifted literals back into the statement, for this and later executions."""
@@ -107,19 +83,13 @@ def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
         found = normalize(sql)
         if len(sql) <= NORMALIZED_CHARS:
             services.normalized.put(sql, found)
-    made = Source(found.text, normalized=found if found.literals else None)
+    made = Source(found.text)
     if found.literals:
-        made.sql = sql
-        made.absent_params = found.first - 1
+        made.normalized, made.literals, made.sql = found, found.literals, sql
+        made.absent_params, made.kinds = found.first - 1, found.kinds
+        made.param_types = (None,) * made.absent_params + tuple([_LIFTED[kind] for kind in made.kinds])
     elif "$" in sql:
         made.absent_params = PARAMETERS_MAX
-    if found.literals:
-        from txndb.sql.types.core import type_by_oid
-
-        given: list[SqlType | None] = [None] * (found.first - 1)
-        given += [type_by_oid(_LIFTED[k]) if _LIFTED[k] else None for k in found.kinds]
-        made.param_types = tuple(given)
-        made.kinds = found.kinds
     if made.absent_params:
         made.kinds = ("absent", *made.kinds)
     return made

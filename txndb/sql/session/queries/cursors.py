@@ -22,6 +22,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any
 
+import msgspec
+
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.limits import CURSOR_ROWS_MAX
 from txndb.sql.parse import ast
@@ -31,54 +33,31 @@ from txndb.sql.session.block import Block
 Row = tuple[Any, ...]
 
 
-class Cursor:
+class Cursor(msgspec.Struct, eq=False):
     """One cursor. `place` is its position, as in the diagram above, and `rows[0]` is row number `first`."""
 
-    __slots__ = (
-        "binary",
-        "block",
-        "broken",
-        "columns",
-        "depth",
-        "first",
-        "hold",
-        "made_us",
-        "persisted",
-        "place",
-        "rows",
-        "scroll",
-        "stream",
-        "text",
-    )
+    block: Block
+    stream: AsyncIterator[list[Any]] | None
+    columns: tuple[ColumnInfo, ...]
+    scroll: bool
+    hold: bool = False
+    """Whether it outlives the commit of its transaction."""
+    depth: int = 0
+    """How many savepoints were open at DECLARE."""
+    persisted: bool = False
+    """Whether the cursor has outlived its transaction."""
+    broken: bool = False
+    """Whether the query failed or was interrupted, so that only CLOSE is allowed."""
+    binary: bool = False
+    """Whether rows travel in binary where the client cannot choose."""
+    text: str = ""
+    made_us: int = 0
+    place: int = 0
+    first: int = 1
+    rows: list[Row] = []
 
-    def __init__(
-        self,
-        block: Block,
-        stream: AsyncIterator[list[Any]] | None,
-        columns: tuple[ColumnInfo, ...],
-        *,
-        scroll: bool,
-        hold: bool = False,
-    ) -> None:
-        self.block = block
-        self.stream: AsyncIterator[list[Any]] | None = stream
-        self.columns = columns
-        self.scroll = scroll
-        self.depth = len(block.savepoints)
-        """How many savepoints were open at DECLARE."""
-        self.hold = hold
-        """Whether it outlives the commit of its transaction."""
-        self.persisted = False
-        """Whether the cursor has outlived its transaction."""
-        self.broken = False
-        """Whether the query failed or was interrupted, so that only CLOSE is allowed."""
-        self.binary = False
-        """Whether rows travel in binary where the client cannot choose."""
-        self.text = ""
-        self.made_us = 0
-        self.place = 0
-        self.first = 1
-        self.rows: list[Row] = []
+    def __post_init__(self) -> None:
+        self.depth = len(self.block.savepoints)
 
     @property
     def read_count(self) -> int:
@@ -176,9 +155,7 @@ class Cursor:
                 self.stream = None
                 self.block.check_lease()
             except BaseException:
-                self.broken = (
-                    True  # the error ended the query, which would otherwise seem to have no more rows
-                )
+                self.broken = True  # otherwise the query would seem to have no more rows
                 raise
             if len(self.rows) > CURSOR_ROWS_MAX:
                 raise sql_error(
@@ -250,10 +227,3 @@ async def close(cursors: dict[str, Cursor], name: str) -> None:
     if found is None:
         raise sql_error("34000", f'cursor "{name}" does not exist')
     await found.close()
-
-
-async def materialize_all(cursors: dict[str, Cursor]) -> None:
-    """Materialize the open cursors before a transaction writes."""
-    for cursor in cursors.values():
-        if not cursor.broken and not cursor.persisted:
-            await cursor.materialize()

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from txndb.sql.session.block import Block
-from txndb.sql.session.queries.cursors import Cursor, materialize_all
-from txndb.sql.session.queries.portals import Portal, materialize_in
+from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.session.queries.portals import Portal
 
 Q = TypeVar("Q", Portal, Cursor)
 
@@ -59,8 +59,12 @@ class OpenQueries:
 
     async def materialize(self, block: Block) -> None:
         """Materialize partly read queries before `block` writes, so that they do not see the write."""
-        await materialize_all(self.cursors)
-        await materialize_in(self.portals.values(), block)
+        for cursor in self.cursors.values():
+            if not cursor.broken and not cursor.persisted:
+                await cursor.materialize()
+        for portal in self.portals.values():
+            if portal.block is block:
+                await portal.materialize()
 
     def keep_released(self, depth: int) -> None:
         """Move queries opened after a released savepoint to the enclosing level."""

@@ -10,8 +10,10 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import Any
+
+import msgspec
 
 from txndb.errors import LimitError, SqlError
 from txndb.limits import CURSOR_ROWS_MAX
@@ -21,49 +23,33 @@ from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.prepared import PreparedStatement
 
 
-class Portal:
+class Portal(msgspec.Struct, eq=False):
     """A bound statement, perhaps half read."""
 
-    __slots__ = (
-        "_rows_ahead",
-        "block",
-        "buffer",
-        "columns",
-        "depth",
-        "done",
-        "given",
-        "last",
-        "name",
-        "own_block",
-        "params",
-        "prepared",
-        "readable",
-        "stream",
-        "tag",
-    )
+    name: str
+    prepared: PreparedStatement
+    params: Sequence[Any]
+    depth: int = 0
+    """How many savepoints were open when it was bound."""
+    columns: tuple[ColumnInfo, ...] | None = None
+    stream: AsyncIterator[list[Any]] | None = None
+    buffer: list[Any] = []
+    given: int = 0
+    last: list[Any] = []
+    """The current row, which is number `given`. The list is empty before the first row and after the last."""
+    done: bool = False
+    readable: bool = False
+    """Whether its query runs, or has run to its end and left rows."""
+    block: Block | None = None
+    own_block: bool = False
+    """Whether `block` is a snapshot for this query alone, to be released with it."""
+    _rows_ahead: int = 1
+    """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
+    tag: str = "SELECT 0"
+    """The command tag, whose row count is replaced in each result."""
 
-    def __init__(self, name: str, prepared: PreparedStatement, params: Sequence[Any], depth: int = 0) -> None:
-        self.name = name
-        self.prepared = prepared
-        self.params = params
-        self.columns = prepared.columns
-        self.stream: AsyncIterator[list[Any]] | None = None
-        self.buffer: list[Any] = []
-        self.given = 0
-        self.last: list[Any] = []
-        """The current row, which is number `given`. The list is empty before the first row and after the last."""
-        self.done = False
-        self.readable = False
-        """Whether its query runs, or has run to its end and left rows."""
-        self.block: Block | None = None
-        self.own_block = False
-        """Whether `block` is a snapshot for this query alone, to be released with it."""
-        self.depth = depth
-        """How many savepoints were open when it was bound."""
-        self._rows_ahead = 1
-        """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
-        self.tag = "SELECT 0"
-        """The command tag, whose row count is replaced in each result."""
+    def __post_init__(self) -> None:
+        self.columns = self.prepared.columns
 
     def begin(
         self,
@@ -164,10 +150,3 @@ async def _failing(error: SqlError) -> AsyncIterator[list[Any]]:
     """Return a stream that raises a deferred error."""
     yield []
     raise error
-
-
-async def materialize_in(portals: Iterable[Portal], block: Block) -> None:
-    """Materialize the portals of `block` before it writes."""
-    for portal in portals:
-        if portal.block is block:
-            await portal.materialize()
