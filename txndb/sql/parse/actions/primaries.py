@@ -18,17 +18,13 @@ NUMERIC_EXPONENT_MAX: Final = 131_071
 
 qualified_star = NodeBuilder(ast.Star, "qualifier _star")
 row = NodeBuilder(ast.RowExpr, "items", items=())
-scalar_subquery = NodeBuilder(ast.ScalarSubquery, "query")
-exists = NodeBuilder(ast.Exists, "query")
 array_subquery = NodeBuilder(ast.ArraySubquery, "query")
 array_empty = NodeBuilder(ast.ArrayExpr, items=())
 array_items = NodeBuilder(ast.ArrayExpr, "items")
 default = NodeBuilder(ast.Default)
-subscript = NodeBuilder(ast.Subscript, "base index")
 array_slice = NodeBuilder(ast.Slice, "base lower upper")
 field_select = NodeBuilder(ast.FieldSelect, "base field")
 field_star = NodeBuilder(ast.FieldSelect, "base _star", field="*")
-case = NodeBuilder(ast.Case, "operand whens otherwise")
 
 
 def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
@@ -106,3 +102,21 @@ def literal_interval_precision(ctx: ParseContext, pos: int, precision: Token, te
 
 def when(ctx: ParseContext, pos: int, condition: ast.Expr, result: ast.Expr) -> ast.When:
     return ast.When(condition, result, pos=pos)
+
+
+def scalar_subquery(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
+    return ast.ScalarSubquery(query, pos=pos)
+
+
+def exists(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
+    return ast.Exists(query, pos=pos)
+
+
+def subscript(ctx: ParseContext, pos: int, base: ast.Expr, index: ast.Expr) -> ast.Expr:
+    return ast.Subscript(base, index, pos=pos)
+
+
+def case(
+    ctx: ParseContext, pos: int, operand: ast.Expr | None, whens: list[ast.When], otherwise: ast.Expr | None
+) -> ast.Expr:
+    return ast.Case(operand, tuple(whens), otherwise, pos=pos)
