@@ -17,6 +17,8 @@ class Login(msgspec.Struct, frozen=True):
     verifier: Verifier | None
     may_log_in: bool
     superuser: bool
+    valid_until_us: int | None
+    """The password's expiry time, since the Unix epoch."""
     expired: bool
     member_of: frozenset[str]
     """The role itself and all roles that it is a direct or indirect member of."""
@@ -37,6 +39,7 @@ async def find_login(services: SqlServices, name: str) -> Login | None:
         Verifier.parse(role.verifier),
         role.login,
         role.superuser,
+        until_us,
         until_us is not None and until_us < services.wall_us(),
         frozenset(one.name for one in AclChecker(catalog, 0, role.id).memberships.values()),
         role.connection_limit,
