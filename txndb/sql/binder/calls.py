@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
@@ -13,14 +13,9 @@ from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.domains import domain_of
 from txndb.sql.binder.fields import field_at
 from txndb.sql.binder.functions import CATALOG_ROWS
-from txndb.sql.binder.overloads import (
-    Overload,
-    callable_functions,
-    choose_overload,
-    concrete_types,
-)
+from txndb.sql.binder.overloads import Overload, callable_functions, choose_overload, concrete_types
 from txndb.sql.binder.restorer import restore
-from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
 from txndb.sql.catalog.extensions import may_name_built_in
 from txndb.sql.catalog.rowtypes import fields_of, use_type
@@ -32,19 +27,6 @@ from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, S
 from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
-
-
-class CallBinder(Protocol):
-    """The part of the expression binder that calls need."""
-
-    st: BindContext
-    applies: list[Any]
-
-    def bind(self, node: ast.Expr) -> Expr:
-        """Bind one expression."""
-
-    def in_domain(self, value: Expr, domain_id: int) -> Expr:
-        """Wrap a value in the checks of a domain."""
 
 
 class RoutineCall(msgspec.Struct, frozen=True):
@@ -70,7 +52,7 @@ def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = typ
 
 
 def bind_routine(
-    binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
+    binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
 ) -> Expr | None:
     """Bind a call of a user-defined routine, as a `SetCall` if it returns a set. Return None for a built-in function.
     `defined` is the row type of a column definition list."""
@@ -120,7 +102,7 @@ def bind_routine(
 
 
 def _call(
-    binder: CallBinder,
+    binder: BindsExprs,
     node: ast.FunctionCall,
     function: FunctionDesc,
     found: Overload,
@@ -177,7 +159,7 @@ _POPULATING: Final = {
 }
 
 
-def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None) -> Expr:
+def _populate(binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | None) -> Expr:
     """Bind json_populate_record, json_populate_recordset and their jsonb variants."""
     name = node.name[-1]
     base, text = (binder.bind(arg) for arg in node.args)

@@ -23,6 +23,7 @@ from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.extensions import names_member_type
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
+from txndb.sql.functions.definition import identity
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
 from txndb.sql.types import format_text
@@ -67,12 +68,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
             return done
     if target.category == "C" and source.oid == RECORD.oid:
         return _as_composite(st, expr, target, context, position)
-    if isinstance(expr, MakeArray) and target.element and source.kind != "record":
-        element = element_of(target)
-        assert element is not None
-        inner = (
-            target if any(item.type.element for item in expr.items) else element
-        )  # {{1},{2}}: an array of arrays
+    if isinstance(expr, MakeArray) and source.kind != "record" and (element := element_of(target)):
+        inner = target if any(item.type.element for item in expr.items) else element  # as in {{1},{2}}
         return MakeArray(
             target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
         )
@@ -157,18 +154,8 @@ def apply_cast(expr: Expr, target: SqlType, cast: Cast) -> Expr:
         except TxndbError:
             if isinstance(expr, Untyped):
                 raise
-    return Call(
-        target,
-        f"cast {expr.type.oid} {target.oid}",
-        (expr,),
-        fn,
-        cast.source,
-        True,
-        cast.volatility,
-        cast.needs,
-        False,
-        True,
-    )
+    name = f"cast {expr.type.oid} {target.oid}"
+    return Call(target, name, (expr,), fn, cast.source, True, cast.volatility, cast.needs, cast=True)
 
 
 def _located(fn: Callable[..., Any], position: int) -> Callable[..., Any]:
@@ -184,10 +171,6 @@ def _located(fn: Callable[..., Any], position: int) -> Callable[..., Any]:
     return read
 
 
-def _same(value: object) -> object:
-    return value
-
-
 def retype(expr: Expr, target: SqlType) -> Expr:
     """Return the same value under another type."""
     if isinstance(expr, Const):
@@ -199,7 +182,7 @@ def retype(expr: Expr, target: SqlType) -> Expr:
 
 def relabel(expr: Expr, target: SqlType) -> Call:
     """Make a cast that changes the type and leaves the value as it is."""
-    return Call(target, f"relabel {target.oid}", (expr,), _same, "{0}", cast=True, never_null=True)
+    return Call(target, f"relabel {target.oid}", (expr,), identity, "{0}", cast=True, never_null=True)
 
 
 def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> SqlType:

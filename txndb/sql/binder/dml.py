@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import TxndbError, sql_error
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.domains import constrained
-from txndb.sql.binder.expressions import ExprBinder, start_of, target_places
+from txndb.sql.binder.expressions import ExprBinder, no_rows, start_of, target_places
 from txndb.sql.binder.fields import all_fields
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import bind_from, make_scan, over_columns
@@ -34,18 +34,11 @@ from txndb.sql.binder.subscripts import with_part
 from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
 from txndb.sql.catalog.definitions import Definition, Node, Reference
-from txndb.sql.catalog.descriptors import (
-    ROWID,
-    ColumnDesc,
-    IndexDesc,
-    TableDesc,
-    TypeDesc,
-    is_rowid,
-)
+from txndb.sql.catalog.descriptors import ROWID, ColumnDesc, IndexDesc, TableDesc, TypeDesc, is_rowid
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
-from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
+from txndb.sql.plan.logical import Join, Logical, Project, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
 from txndb.sql.types.core import INT8, REGCLASS, TEXT, SqlType, row_type, type_by_oid
 from txndb.txn.api import Lock
@@ -100,10 +93,6 @@ def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -
                 position=position,
             ) from None
         raise
-
-
-def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
-    raise FeatureNotSupportedError("cannot use subquery in this expression", position=query.pos)
 
 
 def _next_rowid(context: Any, min_rowid: int) -> int:
@@ -168,11 +157,8 @@ class DmlBinder:
         if node.on_conflict is not None:
             conflict = self._conflict(table, node.on_conflict, scope)
             if conflict.update:
-                use_children(
-                    self.st.catalog,
-                    table,
-                    None if table.triggers else frozenset(p for p, _ in conflict.assignments),
-                )
+                assigned = None if table.triggers else frozenset(p for p, _ in conflict.assignments)
+                use_children(self.st.catalog, table, assigned)
         use_parents(self.st.catalog, table)
         returning, names = self._returning(node.returning, scope)
         return BoundDml(
@@ -221,10 +207,8 @@ class DmlBinder:
             return self._insert_values(query.body, cols, node)
         self.insert_columns(node, 0)  # errors in the column list come first
         plan, _ = self.queries.bind_query(query, Scope(), keep_unknown=True)
-        targets, places = (
-            self.insert_columns(node, len(plan.columns)),
-            target_places(query, len(plan.columns)),
-        )
+        targets = self.insert_columns(node, len(plan.columns))
+        places = target_places(query, len(plan.columns))
         self._check_width(places, targets, node)
         types = [TEXT if node.parts and node.parts[at] else column_type(c) for at, c in enumerate(targets)]
         plan = self.queries.coerce_unknown_outputs(plan, types)
@@ -314,13 +298,10 @@ class DmlBinder:
         live = {c.position: c for c in table.columns}
         row: list[Expr] = []
         for position in range(table.next_position):
-            column = live.get(position)
             if position in given:
                 row.append(given[position])
-            elif column is None:
-                row.append(Const(INT8, None))
             else:
-                row.append(self._default(column))
+                row.append(self._default(live[position]) if position in live else Const(INT8, None))
         return tuple(row)
 
     def _conflict(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Conflict:
@@ -369,8 +350,7 @@ class DmlBinder:
                 if index.name == node.constraint and index.constraint:
                     return (index.id,)
             raise sql_error(
-                "42704",
-                f'constraint "{node.constraint}" for table "{table.name}" does not exist',
+                "42704", f'constraint "{node.constraint}" for table "{table.name}" does not exist'
             )
         if not node.elements:
             return ()
@@ -465,12 +445,7 @@ class DmlBinder:
             right = bind_from(self.queries, others, more)
             scope.merge(more)
             plan = Join((*scan.columns, *right.columns), "INNER", scan, right, ())
-        if where is not None:
-            exprs = self.queries.exprs(scope, "WHERE")
-            condition = exprs.bind_condition(where, "WHERE")
-            plan = exprs.take_applies(plan)
-            plan = Filter(plan.columns, plan, (condition,))
-        return plan, scope
+        return self.queries.filtered(plan, scope, where), scope
 
     def assignments(
         self, nodes: tuple[ast.Assignment, ...], exprs: ExprBinder, own: Scope
@@ -495,17 +470,12 @@ class DmlBinder:
                     raise sql_error("42601", f'multiple assignments to same column "{name}"')
                 if value is None:
                     made[column.position] = self._default(column)
-                elif column.generated is not None:
-                    raise sql_error(
-                        "428C9",
-                        f'column "{column.name}" can only be updated to DEFAULT',
-                        detail=_GENERATED.format(column.name),
+                elif column.generated is not None or column.identity == "a":
+                    detail = (_IDENTITY_ALWAYS if column.generated is None else _GENERATED).format(
+                        column.name
                     )
-                elif column.identity == "a":
                     raise sql_error(
-                        "428C9",
-                        f'column "{column.name}" can only be updated to DEFAULT',
-                        detail=_IDENTITY_ALWAYS.format(column.name),
+                        "428C9", f'column "{column.name}" can only be updated to DEFAULT', detail=detail
                     )
                 else:
                     made[column.position] = assign(self.st, value, column, place)
@@ -559,19 +529,11 @@ class DmlBinder:
         made = all_inlined(self.st, exprs.applies, [value for _, value in values])
         return tuple(zip([position for position, _ in values], made, strict=True))
 
-    def _scope(self, table: TableDesc, columns: tuple[Col, ...], alias: str) -> Scope:
-        scope = Scope()
-        visible = [(c.name, col) for c, col in zip(table.columns, columns, strict=True) if not c.hidden]
-        scope.add_table(alias, [n for n, _ in visible], [c for _, c in visible])
-        return scope
-
     def checks(self, table: TableDesc, columns: tuple[Col, ...]) -> tuple[tuple[str, Expr], ...]:
         """Bind the table's CHECK constraints and its partition constraint over `columns`."""
         if not table.checks and table.bound is None:
             return ()
-        exprs = ExprBinder(
-            self.st, self._scope(table, columns, table.name), no_rows, clause="check constraints"
-        )
+        exprs = over_columns(self.st, table, columns, "check constraints")
         found = [
             (c.name, exprs.bind_condition(restore(self.st.catalog, c.expression, table), "CHECK"))
             for c in table.checks
@@ -587,9 +549,7 @@ class DmlBinder:
         found = [(column, column.generated) for column in table.columns if column.generated is not None]
         if not found or is_append_rel(table):
             return ()
-        exprs = ExprBinder(
-            self.st, self._scope(table, columns, table.name), no_rows, clause="column generation expressions"
-        )
+        exprs = over_columns(self.st, table, columns, "column generation expressions")
         bound = [
             (c.position, assign(self.st, exprs.bind(restore(self.st.catalog, value, table)), c))
             for c, value in found
@@ -639,21 +599,13 @@ _GENERATED = 'Column "{}" is a generated column.'
 def _takes_value(column: ColumnDesc, overriding: str | None) -> bool:
     """Whether INSERT stores the value given for a column. Raise 428C9 if no value may be given."""
     if column.generated is not None:
-        raise sql_error(
-            "428C9",
-            f'cannot insert a non-DEFAULT value into column "{column.name}"',
-            detail=_GENERATED.format(column.name),
-        )
-    if overriding == "USER":
-        return not column.identity
-    if column.identity == "a" and overriding is None:
-        raise sql_error(
-            "428C9",
-            f'cannot insert a non-DEFAULT value into column "{column.name}"',
-            detail=_IDENTITY_ALWAYS.format(column.name),
-            hint="Use OVERRIDING SYSTEM VALUE to override.",
-        )
-    return True
+        detail, hint = _GENERATED, ""
+    elif column.identity == "a" and overriding is None:
+        detail, hint = _IDENTITY_ALWAYS, "Use OVERRIDING SYSTEM VALUE to override."
+    else:
+        return not (overriding == "USER" and column.identity)
+    message = f'cannot insert a non-DEFAULT value into column "{column.name}"'
+    raise sql_error("428C9", message, detail=detail.format(column.name), hint=hint)
 
 
 def _refuse_default(part: ast.Expr | None, value: ast.Expr) -> None:

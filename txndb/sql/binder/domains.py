@@ -7,12 +7,12 @@ or assigned to the domain.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.restorer import restore
-from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.scope import BindContext, BindsExprs, Scope
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import attributes_of
@@ -21,13 +21,6 @@ from txndb.sql.plan.expr import Call, CheckElements, Col, Expr, Let, Operand, tr
 from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, type_by_oid
 
 VALUE = "value"
-
-
-class ExprBinderForDomains(Protocol):
-    """The part of the expression binder that domains need."""
-
-    def bind_condition(self, node: ast.Expr, what: str) -> Expr:
-        """Bind a boolean expression."""
 
 
 def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
@@ -61,7 +54,7 @@ def bind_check(
     st: BindContext,
     text: ast.Expr,
     type_: SqlType,
-    binder: Callable[[Scope], ExprBinderForDomains],
+    binder: Callable[[Scope], BindsExprs],
     value: Expr,
 ) -> Expr:
     """Bind a domain's CHECK condition, with `value` in place of VALUE."""
@@ -73,9 +66,7 @@ def bind_check(
     return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
 
 
-def constrained(
-    st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], ExprBinderForDomains]
-) -> Expr:
+def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], BindsExprs]) -> Expr:
     """Wrap a value in domain checks. `domain_id` applies to the value or to its array elements, and the fields of a row
     value are checked against their own domains."""
     if not domain_id and value.type.oid < ROW_TYPES:
@@ -101,9 +92,7 @@ def _first(value: Any, *_: Any) -> Any:
     return value
 
 
-def checked(
-    st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Scope], ExprBinderForDomains]
-) -> Expr:
+def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Scope], BindsExprs]) -> Expr:
     """Wrap a value in the NOT NULL and CHECK constraints of one domain."""
     if not (domain.not_null or domain.checks):
         return value

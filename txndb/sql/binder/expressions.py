@@ -12,14 +12,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.argument_names import by_position
 from txndb.sql.binder.calls import bind_routine
 from txndb.sql.binder.coerce import (
     coerce,
@@ -32,11 +31,12 @@ from txndb.sql.binder.coerce import (
 )
 from txndb.sql.binder.domains import constrained, find_domain
 from txndb.sql.binder.fields import all_fields, named_field, row_null_test, type_of_row
+from txndb.sql.binder.functions import by_position
 from txndb.sql.binder.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.binder.row_subqueries import RowQuery
-from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.scope import BindContext, Scope, Subquery
 from txndb.sql.binder.srf import call_of
 from txndb.sql.binder.subqueries import guard_subqueries, outer_aggregate, with_applies
 from txndb.sql.binder.subscripts import bind_access, root_of, with_part
@@ -66,7 +66,6 @@ from txndb.sql.plan.expr import (
     Not,
     Operand,
     Or,
-    Param,
     Quantified,
     SetCall,
     Untyped,
@@ -92,6 +91,22 @@ from txndb.sql.types.ordering import group_key
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 
 
+class BindsQueries(Protocol):
+    """`queries.QueryBinder`, as the modules that it calls see it."""
+
+    st: BindContext
+
+    def bind_query(self, query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]: ...
+    def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]: ...
+    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical: ...
+    def retype(self, plan: Logical, types: list[SqlType]) -> Logical: ...
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder: ...
+
+
+def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
+    raise FeatureNotSupportedError("cannot use subquery in this expression", position=query.pos)
+
+
 class ExprBinder:
     """Binds expressions in one scope. `clause` names the place for error messages ("WHERE")."""
 
@@ -109,7 +124,7 @@ class ExprBinder:
         self.bind_query = bind_query
         self.clause = clause
         self.aggregates_allowed = aggregates
-        self.applies: list[tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]] = []
+        self.applies: list[Subquery] = []
         """The subqueries bound so far, which must be placed below the operator that uses them."""
         self.for_subqueries: dict[Col, Expr] = {}
         """This query's aggregates that are written inside its subqueries, by the column that the subquery reads."""
@@ -123,6 +138,10 @@ class ExprBinder:
         """Whether a call may return a set."""
         self._inside_aggregate = False
         self._inside_window = False
+
+    @property
+    def _place(self) -> str:
+        return self.clause or "this context"
 
     # --- entry points
 
@@ -256,12 +275,6 @@ class ExprBinder:
         made = inlined(st, self.applies, made, first) if st.calls else guard_subqueries(self, made, first)
         st.calls |= before
         return made
-
-    def _param(self, node: ast.Param) -> Expr:
-        return self.st.param(node.index, node.pos)
-
-    def _literal(self, node: ast.Literal) -> Expr:
-        return fns.literal(node)
 
     # --- operators
 
@@ -473,12 +486,6 @@ class ExprBinder:
         self.applies.append((col, plan, kind, tuple(inner.outer.values())))
         return col
 
-    def _scalar_subquery(self, node: ast.ScalarSubquery) -> Expr:
-        return self.subquery(node.query, "scalar", node.pos)[1]
-
-    def _exists(self, node: ast.Exists) -> Expr:
-        return self.subquery(node.query, "exists")[1]
-
     def _array_subquery(self, node: ast.ArraySubquery) -> Expr:
         plan, values = self.subquery(node.query, "array", node.pos)
         if not plan.columns[0].type.element:
@@ -499,28 +506,20 @@ class ExprBinder:
         target = common_type(sides, "IN").base  # a modifier would round or cut the value that is looked for
         arg = coerce(self.st, arg, target, "i", position=position)
         if col.type.oid != target.oid:
-            self._coerce_subquery(plan, target)
+            self._map_subquery(target, plan.columns[0].name, lambda old: coerce(self.st, old, target, "i"))
         equal = self.operator(op, arg, Col(target, col.id), position)
         key = None if fns.plain_equality(target) else group_key(target)
         if not isinstance(equal, Call) or (key is None and not fns.plain_equality(target)):
             raise FeatureNotSupportedError("IN (subquery) on these types is not supported", position=position)
         if key is not None:  # compare both sides by their equality keys
             arg = Call(target, f"key {target.oid}", (arg,), key)
-            self._keyed_subquery(target, key)
+            self._map_subquery(target, "key", lambda old: Call(target, f"key {target.oid}", (old,), key))
         return InSet(BOOL, arg, Col(target, col.id, "members"))
 
-    def _keyed_subquery(self, type_: SqlType, key: Callable[[Any], Any]) -> None:
-        """Make the last subquery return the equality keys of its values."""
+    def _map_subquery(self, type_: SqlType, name: str, value: Callable[[Col], Expr]) -> None:
+        """Make the last subquery return a function of its only column."""
         col, plan, kind, outer = self.applies[-1]
-        keyed = Call(type_, f"key {type_.oid}", (plan.columns[0],), key)
-        project = Project((self.st.new_col(type_, "key"),), plan, (keyed,))
-        self.applies[-1] = (col, project, kind, outer)
-
-    def _coerce_subquery(self, plan: Logical, target: SqlType) -> None:
-        """Coerce the column of the last subquery to `target`."""
-        col, _, kind, outer = self.applies[-1]
-        old = plan.columns[0]
-        project = Project((self.st.new_col(target, old.name),), plan, (coerce(self.st, old, target, "i"),))
+        project = Project((self.st.new_col(type_, name),), plan, (value(plan.columns[0]),))
         self.applies[-1] = (col, project, kind, outer)
 
     def _quantified_subquery(self, node: ast.QuantifiedSubquery) -> Expr:
@@ -540,12 +539,8 @@ class ExprBinder:
         call = self._element_test(node.op, left, plan.columns[0], node.pos)
         row = MakeArray(row_type([(call.args[1].type, "f1")]), call.args[1:])
         members, outer = self.st.new_col(row.type, "rows"), self.applies[-1][3]
-        self.applies[-1] = (
-            members,
-            Project((self.st.new_col(row.type, "row"),), plan, (row,)),
-            "list",
-            outer,
-        )
+        project = Project((self.st.new_col(row.type, "row"),), plan, (row,))
+        self.applies[-1] = (members, project, "list", outer)
         compare = partial(_with_only_field, fns.plain_callable(call))
         return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
@@ -671,13 +666,7 @@ class ExprBinder:
     def _named_argument(self, node: ast.NamedArg) -> Expr:
         raise FeatureNotSupportedError("named arguments are not supported", position=node.pos)
 
-    def _subscript(self, node: ast.Subscript | ast.Slice) -> Expr:
-        return bind_access(self, node)
-
     # --- functions
-
-    def _value_function(self, node: ast.SqlValueFunction) -> Expr:
-        return fns.value_function(self.st, node)
 
     def _function(self, node: ast.FunctionCall) -> Expr:
         name = node.name[-1]
@@ -746,9 +735,8 @@ class ExprBinder:
                 position=node.pos,
             )
         if not self.sets_allowed:
-            where = self.clause or "this context"
             raise FeatureNotSupportedError(
-                f"set-returning functions are not allowed in {where}", position=node.pos
+                f"set-returning functions are not allowed in {self._place}", position=node.pos
             )
 
     def _set(self, node: ast.FunctionCall) -> Expr:
@@ -764,8 +752,7 @@ class ExprBinder:
         if self._inside_window:
             raise sql_error("42P20", "window function calls cannot be nested", position=node.pos)
         if self.windows is None:
-            where = self.clause or "this context"
-            raise sql_error("42P20", f"window functions are not allowed in {where}", position=node.pos)
+            raise sql_error("42P20", f"window functions are not allowed in {self._place}", position=node.pos)
         self._inside_window = True
         try:
             return bind_call(self, node, self.windows)
@@ -788,8 +775,9 @@ class ExprBinder:
         if self._inside_aggregate:
             raise sql_error("42803", "aggregate function calls cannot be nested", position=node.pos)
         if not self.aggregates_allowed:
-            where = self.clause or "this context"
-            raise sql_error("42803", f"aggregate functions are not allowed in {where}", position=node.pos)
+            raise sql_error(
+                "42803", f"aggregate functions are not allowed in {self._place}", position=node.pos
+            )
         name = node.name[-1]
         if name in ORDERED_SETS and not node.within:
             types = ", ".join(type_display(self.bind(arg).type) for arg in node.args)
@@ -821,8 +809,7 @@ class ExprBinder:
         if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
             return outer
         if not self.aggregates_allowed:
-            where = self.clause or "this context"
-            message = f"grouping operations are not allowed in {where}"
+            message = f"grouping operations are not allowed in {self._place}"
             raise sql_error("42803", message, position=node.pos)
         return Grouping(INT4, tuple(self.bind(arg) for arg in node.args))
 
@@ -853,7 +840,7 @@ class ExprBinder:
         probe = Col(args[0].type, -1)
         less = self.operator("<", probe, probe, node.pos)
         assert isinstance(less, Call)
-        return MinMax(args[0].type, tuple(args), name == "greatest", fns.binary_callable(self.st, less))
+        return MinMax(args[0].type, tuple(args), name == "greatest", fns.binary_callable(less))
 
 
 def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[Any]) -> Any:
@@ -935,11 +922,8 @@ def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) ->
 
 def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) -> Expr | None:
     """Bind a table name as a whole-row value. A null-extended row is NULL where that can be detected."""
-    chain: list[Scope] = []
-    current: Scope | None = scope
-    while current is not None and not current.has_table(table):
-        chain.append(current)
-        current = current.parent
+    chain = list(takewhile(lambda one: not one.has_table(table), scope.enclosing_scopes()))
+    current = chain[-1].parent if chain else scope
     if current is None or not table:
         return None
     table = current.table_key(getattr(node, "qualifier", (table,)))
@@ -997,11 +981,8 @@ def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
         )
     if len(node.parts) > 1:
         table = node.parts[-2]
-        current: Scope | None = scope
-        while current is not None:
-            if current.has_table(table):
-                return sql_error("42703", f"column {'.'.join(node.parts)} does not exist", position=node.pos)
-            current = current.parent
+        if any(one.has_table(table) for one in scope.enclosing_scopes()):
+            return sql_error("42703", f"column {'.'.join(node.parts)} does not exist", position=node.pos)
         return sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
     return sql_error("42703", f'column "{node.parts[0]}" does not exist', position=node.pos)
 
@@ -1013,9 +994,9 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
     ast.Default: ExprBinder._default,
     WithPart: ExprBinder._with_part,
     ast.NamedArg: ExprBinder._named_argument,
-    ast.Slice: ExprBinder._subscript,
-    ast.Param: ExprBinder._param,
-    ast.Literal: ExprBinder._literal,
+    ast.Slice: bind_access,
+    ast.Param: lambda exprs, node: exprs.st.param(node.index, node.pos),
+    ast.Literal: lambda _, node: fns.literal(node),
     ast.Unary: ExprBinder._unary,
     ast.Binary: ExprBinder._binary,
     ast.BoolOp: ExprBinder._bool_op,
@@ -1028,17 +1009,17 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
     ast.InSubquery: ExprBinder._in_subquery,
     ast.QuantifiedArray: ExprBinder._quantified_array,
     ast.QuantifiedSubquery: ExprBinder._quantified_subquery,
-    ast.Exists: ExprBinder._exists,
-    ast.ScalarSubquery: ExprBinder._scalar_subquery,
+    ast.Exists: lambda exprs, node: exprs.subquery(node.query, "exists")[1],
+    ast.ScalarSubquery: lambda exprs, node: exprs.subquery(node.query, "scalar", node.pos)[1],
     ast.ArraySubquery: ExprBinder._array_subquery,
     ast.ArrayExpr: ExprBinder._array,
-    ast.Subscript: ExprBinder._subscript,
+    ast.Subscript: bind_access,
     ast.RowExpr: ExprBinder._row,
     ast.Case: ExprBinder._case,
     ast.Cast: ExprBinder._cast,
     ast.Collate: ExprBinder._collate,
     ast.FunctionCall: ExprBinder._function,
-    ast.SqlValueFunction: ExprBinder._value_function,
+    ast.SqlValueFunction: lambda exprs, node: fns.value_function(exprs.st, node),
 }
 
 _SPECIAL: dict[str, Callable[[ExprBinder, ast.FunctionCall], Expr]] = {
@@ -1048,5 +1029,3 @@ _SPECIAL: dict[str, Callable[[ExprBinder, ast.FunctionCall], Expr]] = {
     "greatest": ExprBinder._extreme,
     "least": ExprBinder._extreme,
 }
-
-__all__ = ["ExprBinder", "Param", "resolve_column", "sort_item", "start_of", "target_places"]

@@ -13,8 +13,7 @@ from txndb.sql.catalog.snapshot import Catalog
 
 def keyed_columns(table: TableDesc) -> frozenset[int]:
     """Return the columns that a foreign key may reference, which are those of unique indexes."""
-    keys = (table.primary, *table.indexes) if table.has_primary_key else table.indexes
-    return frozenset(position for index in keys if index.unique for position in index.columns)
+    return frozenset(position for index in table.named_indexes if index.unique for position in index.columns)
 
 
 def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> tuple[int, ...]:

@@ -8,12 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.inheritance import PROBES, expand_inheritance, has_descendants, levels_of, table_oid
+from txndb.sql.binder.expressions import BindsQueries, ExprBinder, no_rows
+from txndb.sql.binder.inheritance import (
+    PROBES,
+    expand_inheritance,
+    has_descendants,
+    key_of,
+    levels_of,
+    table_oid,
+)
 from txndb.sql.binder.joins import bind_join, joined, may_be_lateral
 from txndb.sql.binder.policies import readable
 from txndb.sql.binder.recursion import bind_recursive, names_itself, reference
@@ -44,31 +50,10 @@ from txndb.sql.plan.logical import (
     WorkingRows,
     is_volatile_plan,
 )
-from txndb.sql.types.core import BOOL, INT8, OID, SqlType, type_by_oid
+from txndb.sql.types.core import BOOL, INT8, OID, type_by_oid
 
 
-class QueryBinderForFrom(Protocol):
-    """The part of the query binder that FROM needs."""
-
-    st: BindContext
-
-    def bind_query(self, query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
-        """Bind a subquery."""
-
-    def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
-        """Bind one operand of a set operation."""
-
-    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """Coerce the plan's untyped constants to these types."""
-
-    def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """Coerce the plan's columns to these types."""
-
-    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """Return an expression binder."""
-
-
-def bind_from(binder: QueryBinderForFrom, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
+def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
     """Bind the FROM items into `scope` as a cross join. No items yield one row without columns."""
     plan: Logical | None = None
     for item in items:
@@ -79,14 +64,14 @@ def bind_from(binder: QueryBinderForFrom, items: tuple[ast.FromItem, ...], scope
     return plan if plan is not None else ValuesRows((), ((),))
 
 
-def bind_item(binder: QueryBinderForFrom, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
+def bind_item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
     plan = _item(binder, item, scope, lateral)
     scope.plans = dict.fromkeys(scope.tables, plan) | scope.plans
     return plan
 
 
-def _item(binder: QueryBinderForFrom, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
+def _item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     match item:
         case ast.TableRef():
             return _table(binder, item, scope)
@@ -96,7 +81,7 @@ def _item(binder: QueryBinderForFrom, item: ast.FromItem, scope: Scope, lateral:
         case ast.SubqueryRef():
             plan, names = binder.bind_query(item.query, lateral or scope.sibling())
             alias = item.alias.name if item.alias else ""
-            _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+            _name_columns(scope, alias, names, plan.columns, item.alias)
             _resolve_derived(binder.st, item, scope)
             return plan
         case ast.FunctionRef():
@@ -107,13 +92,7 @@ def _item(binder: QueryBinderForFrom, item: ast.FromItem, scope: Scope, lateral:
 
 
 def _name_columns(
-    st: BindContext,
-    scope: Scope,
-    alias: str,
-    names: list[str],
-    cols: Sequence[Expr],
-    given: ast.Alias | None,
-    position: int,
+    scope: Scope, alias: str, names: list[str], cols: Sequence[Expr], given: ast.Alias | None
 ) -> None:
     if given is not None and given.columns:
         if len(given.columns) > len(names):
@@ -122,7 +101,7 @@ def _name_columns(
                 f'table "{alias}" has {len(names)} columns available but {len(given.columns)} columns specified',
             )
         names = [*given.columns, *names[len(given.columns) :]]
-    scope.add_table(alias, names, cols, position=position)
+    scope.add_table(alias, names, cols)
     scope.schemas.setdefault(alias, "")
 
 
@@ -134,7 +113,7 @@ def _resolve_derived(st: BindContext, item: ast.FromItem, scope: Scope, *, named
 
 
 def _table(
-    binder: QueryBinderForFrom,
+    binder: BindsQueries,
     item: ast.TableRef,
     scope: Scope,
     some: Callable[[Logical], Logical] | None = None,
@@ -156,7 +135,7 @@ def _table(
     return readable(binder, plan, rows) if isinstance(plan, Scan) else rows
 
 
-def _all_rows(binder: QueryBinderForFrom, item: ast.TableRef, scope: Scope) -> Logical:
+def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical:
     st = binder.st
     if item.name.schema is None:
         found = st.find_cte(item.name.name)
@@ -170,7 +149,7 @@ def _all_rows(binder: QueryBinderForFrom, item: ast.TableRef, scope: Scope) -> L
         st.required_privileges.on_system(relation)
         st.reads_catalog = True
         before = len(scope.columns)
-        _name_columns(binder.st, scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
+        _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias)
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
@@ -183,23 +162,17 @@ def _all_rows(binder: QueryBinderForFrom, item: ast.TableRef, scope: Scope) -> L
                 plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
         else:
             plan, names = _sequence_row(binder, relation)
-        _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+        _name_columns(scope, alias, names, plan.columns, item.alias)
         scope.read_from(required)
         return plan
     scan = named_scan(st, relation, alias, only=item.name.only)
     relation = scan.table
     visible = [(c.name, col) for c, col in zip(relation.columns, scan.columns, strict=True) if not c.hidden]
-    _name_columns(
-        binder.st, scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos
-    )
+    _name_columns(scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias)
     scope.read_from(required)
     st.required_privileges.of_scans[scan.columns[0].id] = required
-    for stored, col in zip(relation.columns, scan.columns, strict=True):
-        if stored.position == relation.primary.columns[0]:
-            scope.marks[alias] = col
+    scope.marks[alias] = key_of(relation, scan.columns)[0]
     scope.columns.append(table_oid(relation, scan.columns, alias))
-    if scan.members is not None:
-        scope.marks[alias] = scan.columns[-2]
     return scan if relation.populated else _unpopulated(scan)
 
 
@@ -221,7 +194,7 @@ def _schema_of(st: BindContext, relation: Relation | VirtualTable) -> str:
     return schema.name if schema is not None else ""
 
 
-def _sequence_row(binder: QueryBinderForFrom, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
+def _sequence_row(binder: BindsQueries, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
     """Bind a sequence as a relation with one row."""
     st = binder.st
     oid = Const(OID, sequence.id)
@@ -261,18 +234,15 @@ def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
             st.origins[col.id] = (table.id, column.position + 1)
             st.domains[col.id] = column.domain_id
             use_type(st.catalog, column.type_oid)
-    held: tuple[tuple[Col, Expr], ...] = ()
-    if any(map(holds_index_expression, table.columns)):
-        held = _held(st, table, cols)
+    held = _held(st, table, cols) if any(map(holds_index_expression, table.columns)) else ()
     return Scan(tuple(cols), table, alias, expressions=held)
 
 
-def over_columns(st: BindContext, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+def over_columns(
+    st: BindContext, table: TableDesc, cols: Sequence[Col], clause: str = "index expressions"
+) -> ExprBinder:
     """Return a binder for stored expressions over a scan of the table."""
-    scope = Scope()
-    visible = [(c.name, col) for c, col in zip(table.columns, cols, strict=True) if not c.hidden]
-    scope.add_table(table.name, [name for name, _ in visible], [col for _, col in visible])
-    return ExprBinder(st, scope, _no_rows, clause="index expressions")
+    return ExprBinder(st, Scope.of_table(table.name, table, cols), no_rows, clause=clause)
 
 
 def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Expr], ...]:
@@ -285,11 +255,7 @@ def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col
     )
 
 
-def _no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
-    raise FeatureNotSupportedError("cannot use subquery in index expression", position=query.pos)
-
-
-def _bind_cte_reference(binder: QueryBinderForFrom, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
+def _bind_cte_reference(binder: BindsQueries, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
     """Bind a reference to a CTE. Each reference binds the CTE's query again, unless it is volatile."""
     cte = common.table
     recursion = next((r for r in binder.st.recursions if r.table is cte), None)
@@ -305,14 +271,14 @@ def _bind_cte_reference(binder: QueryBinderForFrom, item: ast.TableRef, scope: S
         )
     names = [*cte.columns, *names[len(cte.columns) :]]
     alias = item.alias.name if item.alias else item.name.name
-    _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+    _name_columns(scope, alias, names, plan.columns, item.alias)
     if recursion is not None:  # `*` in the recursive term omits the columns of SEARCH and CYCLE
         for column in scope.columns[len(scope.columns) - recursion.added :]:
             column.starred, column.listed = False, False
     return plan
 
 
-def _bind_cte_rows(binder: QueryBinderForFrom, common: Cte, position: int) -> tuple[Logical, list[str]]:
+def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """Bind a CTE's query, which sees only the CTEs that were defined before it."""
     st, cte = binder.st, common.table
     if not isinstance(cte.query, ast.Query):
@@ -343,7 +309,7 @@ def _bind_cte_rows(binder: QueryBinderForFrom, common: Cte, position: int) -> tu
     return Shared(columns, plan, number), names
 
 
-def bind_cte(binder: QueryBinderForFrom, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
+def bind_cte(binder: BindsQueries, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
     """Bind a CTE's query. The caller has put the CTEs that it may see in scope."""
     st = binder.st
     if any(cte is other for other in st.being_bound):
@@ -383,7 +349,7 @@ def plan_modifying_cte(st: BindContext, common: Cte) -> ModifyingCte:
     return change
 
 
-def _bind_returning_rows(binder: QueryBinderForFrom, common: Cte, position: int) -> tuple[Logical, list[str]]:
+def _bind_returning_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """Bind a reference to the RETURNING rows of a data-modifying CTE."""
     st, cte = binder.st, common.table
     change = plan_modifying_cte(st, common)
@@ -394,12 +360,10 @@ def _bind_returning_rows(binder: QueryBinderForFrom, common: Cte, position: int)
     return WorkingRows(columns, change.number), [column.name for column in change.plan.output]
 
 
-def _function(
-    binder: QueryBinderForFrom, item: ast.FunctionRef, scope: Scope, lateral: Scope | None
-) -> Logical:
+def _function(binder: BindsQueries, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
     exprs = binder.exprs(lateral or scope.sibling(), "functions in FROM")
     plan, names, alias, results = bind_functions(exprs, item)
-    _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+    _name_columns(scope, alias, names, plan.columns, item.alias)
     if resolver := binder.st.resolving(item):
         resolver.function_range(item.pos, scope.columns, results)
     if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
@@ -410,27 +374,19 @@ def _function(
     return plan
 
 
-def _join(binder: QueryBinderForFrom, item: ast.Join, scope: Scope, before: Scope | None) -> Logical:
+def _join(binder: BindsQueries, item: ast.Join, scope: Scope, before: Scope | None) -> Logical:
     plan, names = bind_join(binder, partial(bind_item, binder), item, scope, before)
     if item.alias is None:
         scope.merge(names)
     else:
         shown = [column for column in names.columns if column.starred]
-        _name_columns(
-            binder.st,
-            scope,
-            item.alias.name,
-            [c.name for c in shown],
-            [c.col for c in shown],
-            item.alias,
-            item.pos,
-        )
+        _name_columns(scope, item.alias.name, [c.name for c in shown], [c.col for c in shown], item.alias)
         for named, column in zip(reversed(scope.columns), reversed(shown), strict=False):
             named.source, named.origin = column.source, column.origin
     return plan
 
 
-def check_unreferenced_ctes(binder: QueryBinderForFrom) -> None:
+def check_unreferenced_ctes(binder: BindsQueries) -> None:
     """Bind the CTEs that nothing references. They do not run, but must be valid."""
     st = binder.st
     while st.unnamed:

@@ -11,7 +11,6 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql import functions as builtin
 from txndb.sql import types
-from txndb.sql.binder.argument_names import by_position
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
@@ -21,7 +20,7 @@ from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_set
-from txndb.sql.functions.registry import SET_FUNCTIONS
+from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
 from txndb.sql.types import bits
@@ -145,13 +144,12 @@ def plain_callable(call: Call) -> Callable[[Any, Any], Any]:
     return call.fn
 
 
-def binary_callable(st: BindContext, call: Call) -> Callable[[Any, Any], Any]:
+def binary_callable(call: Call) -> Callable[[Any, Any], Any]:
     """Return the operator as a Python function of two operands, including their casts."""
     fn = plain_callable(call)
-    casts = []
-    for arg in call.args:
-        casts.append(arg.fn if isinstance(arg, Call) and arg.cast and arg.needs is None else None)
-    left, right = casts
+    left, right = (
+        arg.fn if isinstance(arg, Call) and arg.cast and arg.needs is None else None for arg in call.args
+    )
     if left is None and right is None:
         return fn
 
@@ -326,23 +324,42 @@ def is_set_returning(st: BindContext, name: str, count: int) -> bool:
     return name in SET_RETURNING if found is None else bool(found.columns)
 
 
-def catalog_rows(
-    st: BindContext, name: str, args: list[Expr]
-) -> tuple[tuple[Expr, ...], list[tuple[SqlType, str]]] | None:
-    """Return the argument and result columns of a set-returning catalog function, or None for other functions."""
-    found = st.virtual.find_function(name, len(args))
-    if found is None or not found.columns:
-        return None
-    return (_catalog_call(st, name, args, found),), list(found.columns)
+def argument_names(call: ast.FunctionCall) -> list[str]:
+    """Return the names of a call's named arguments. Raise 42601 for a duplicate or a later positional one."""
+    names: list[str] = []
+    for arg in call.args:
+        if not isinstance(arg, ast.NamedArg):
+            if names:
+                raise sql_error("42601", "positional argument cannot follow named argument", position=arg.pos)
+        elif arg.name in names:
+            raise sql_error("42601", f'argument name "{arg.name}" used more than once', position=arg.pos)
+        else:
+            names.append(arg.name)
+    return names
 
 
-def lockstep_calls(
-    call: ast.FunctionCall, more_calls: tuple[ast.FunctionCall, ...]
-) -> list[ast.FunctionCall]:
-    """Return the calls of a FROM item. `unnest(a, b)` counts as two."""
+def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
+    """Turn `make_date(2024, day => 2, month => 1)` into `make_date(2024, 1, 2)`. An unknown name is 42883."""
+    if not argument_names(call):
+        return call
+    named = {arg.name: arg.value for arg in call.args if isinstance(arg, ast.NamedArg)}
+    args = list(call.args[: -len(named)])
+    for parameter in PARAMETERS.get(call.name[-1], "").split()[len(args) :]:
+        name, _, default = parameter.partition("=")
+        if not named or not (default or name in named):
+            break
+        args.append(named.pop(name, ast.Literal("string", default)))
+    if named:
+        message = f"function {call.name[-1]} with these names of arguments does not exist"
+        raise sql_error("42883", message, position=call.pos)
+    return msgspec.structs.replace(call, args=tuple(args))
+
+
+def lockstep_calls(call: ast.FunctionCall) -> list[ast.FunctionCall]:
+    """Return the calls that a call in FROM stands for. `unnest(a, b)` counts as two."""
     if call.name[-1] == "unnest" and len(call.args) > 1:
         return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
-    return [by_position(one) for one in (call, *more_calls)]
+    return [by_position(call)]
 
 
 Results = list[tuple[SqlType, str]]
@@ -367,9 +384,9 @@ def bind_set(
 ) -> tuple[str, tuple[Expr, ...], Results]:
     """Bind a set-returning function. Return the executor's name for it, its arguments and its result columns."""
     name = call.name[-1]
-    rows = catalog_rows(st, name, given)
-    if rows is not None:
-        return CATALOG_ROWS, *rows
+    found = st.virtual.find_function(name, len(given))
+    if found is not None and found.columns:
+        return CATALOG_ROWS, (_catalog_call(st, name, given, found),), list(found.columns)
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)
     note_member(st, call)

@@ -14,6 +14,7 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.grouping_sets import group_by_sets
 from txndb.sql.binder.joins import PRESENT
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.srf import transform_all
 from txndb.sql.catalog.definitions import PRIMARY_KEY, Reference
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
@@ -26,7 +27,6 @@ from txndb.sql.plan.expr import (
     Param,
     columns_of,
     is_volatile,
-    transform,
     walk,
 )
 from txndb.sql.plan.logical import Aggregation, Apply, Barrier, Filter, Join, Logical, Project, Scan
@@ -76,10 +76,7 @@ def group(
         at = key_places.get(node)
         return key_cols[at] if at is not None else None
 
-    made_of = {
-        id(expr): transform(expr, replace) for expr in exprs
-    }  # an output that is also a sort key stays shared
-    rewritten = [made_of[id(expr)] for expr in exprs]
+    rewritten = transform_all(exprs, replace)
     # Subqueries read their outer aggregates, and the keys, which grouping sets output under new column ids.
     read = dict(zip(binder.for_subqueries, rewritten[count:], strict=False))
     if binder.applies:
@@ -89,9 +86,9 @@ def group(
     if read:
         made = Project((*made.columns, *read), made, (*made.columns, *read.values()))
     known = {c.id for c in made.columns}
-    known |= {col.id for col, *_ in binder.applies if col is not None}
+    known |= {col.id for col, *_ in binder.applies}
     for expr in [*rewritten, *(col for *_, outer in binder.applies for col, _ in outer)]:
-        _check_grouped(expr, known, binder, plan)
+        _check_grouped(expr, known, binder)
     return binder.take_applies(made), rewritten[:count]
 
 
@@ -146,8 +143,8 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Expr], exprs: l
         for node in walk(expr):
             if isinstance(node, Aggregate):
                 inside |= columns_of(node).keys()
-    above = [a for a in binder.applies if a[0] is None or a[0].id not in inside]
-    binder.applies = [a for a in binder.applies if a[0] is not None and a[0].id in inside]
+    above = [a for a in binder.applies if a[0].id not in inside]
+    binder.applies = [a for a in binder.applies if a[0].id in inside]
     for column in [
         column for *_, outer in binder.applies for column, _ in outer if column in binder.for_subqueries
     ]:
@@ -194,16 +191,15 @@ def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binde
 def _scans(plan: Logical) -> list[Scan]:
     if isinstance(plan, Scan):
         return [plan]
-    if isinstance(plan, Filter | Barrier):
-        return _scans(plan.input)
-    if isinstance(plan, Apply) or (isinstance(plan, Project) and PRESENT in (c.name for c in plan.columns)):
-        return _scans(plan.input)
+    is_marked = isinstance(plan, Project) and PRESENT in (c.name for c in plan.columns)
+    if isinstance(plan, Filter | Barrier | Apply) or is_marked:
+        return _scans(plan.inputs()[0])
     if isinstance(plan, Join):
         return [*_scans(plan.left), *_scans(plan.right)]
     return []
 
 
-def _check_grouped(expr: Expr, known: set[int], binder: ExprBinder, plan: Logical) -> None:
+def _check_grouped(expr: Expr, known: set[int], binder: ExprBinder) -> None:
     for col_id, col in columns_of(expr).items():
         if col_id in known:
             continue

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, combinations, product
+from math import prod
 from typing import Final
 
 from txndb.errors import sql_error
@@ -28,10 +29,7 @@ def grouping_sets(items: Sequence[ast.Expr], *, distinct: bool) -> list[Keys] | 
     if not any(isinstance(item, ast.GroupingSet) for item in items):
         return None
     choices = [_ways(item) for item in items]
-    size = 1
-    for ways in choices:
-        size *= len(ways)
-    if size > SETS_MAX:
+    if prod(map(len, choices)) > SETS_MAX:
         raise sql_error("54011", f"too many grouping sets present (maximum {SETS_MAX})")
     sets = [tuple(dict.fromkeys(chain.from_iterable(way))) for way in product(*choices)]
     if distinct:

@@ -53,15 +53,19 @@ def is_append_rel(table: TableDesc) -> bool:
     return table.columns[-1].type_oid == RECORD.oid
 
 
+def key_of(table: TableDesc, cols: Sequence[Col]) -> tuple[Col, ...]:
+    """Return the columns of a scan that identify a row."""
+    if is_append_rel(table):
+        return tuple(cols[-2:])
+    positions = [column.position for column in table.columns]
+    return tuple([cols[positions.index(position)] for position in table.primary.columns])
+
+
 def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
     """Return the system column `tableoid`, which is NULL on the null-extended side of an outer join."""
-    value: Expr
-    if is_append_rel(table):
-        value = cols[-2]
-    else:
-        first = table.primary.columns[0]
-        key = next(col for c, col in zip(table.columns, cols, strict=True) if c.position == first)
-        value = Case(OID, ((IsTest(BOOL, key, "NULL", True), Const(OID, table.id)),), Const(OID, None))
+    value: Expr = key_of(table, cols)[0]
+    if not is_append_rel(table):
+        value = Case(OID, ((IsTest(BOOL, value, "NULL", True), Const(OID, table.id)),), Const(OID, None))
     return ScopeColumn(TABLEOID, alias, value, starred=False, listed=False)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.scope import BindContext, Subquery
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
 from txndb.sql.plan.logical import Logical
@@ -38,7 +38,7 @@ _PARAMETERS: Final = Call(RECORD, "parameters", (), tuple, "p", False, "v", "ses
 """All parameters of the statement (`p` in generated code). It is volatile, so that no rule moves or copies it."""
 
 
-def inlined(st: BindContext, applies: list[Any], expr: Expr, first: int = 0) -> Expr:
+def inlined(st: BindContext, applies: list[Subquery], expr: Expr, first: int = 0) -> Expr:
     """Inline the subqueries `applies[first:]` into the expression, and remove them from the list."""
     made: dict[int, Expr] = {}
 
@@ -54,6 +54,6 @@ def inlined(st: BindContext, applies: list[Any], expr: Expr, first: int = 0) -> 
     return transform(expr, put_in) if made else expr
 
 
-def all_inlined(st: BindContext, applies: list[Any], exprs: Sequence[Expr]) -> tuple[Expr, ...]:
+def all_inlined(st: BindContext, applies: list[Subquery], exprs: Sequence[Expr]) -> tuple[Expr, ...]:
     """Apply `inlined` to several expressions that share their subqueries."""
     return inlined(st, applies, MakeArray(RECORD, tuple(exprs))).children() if applies else tuple(exprs)

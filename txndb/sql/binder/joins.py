@@ -7,12 +7,12 @@ FROM t LEFT JOIN u USING (a)
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import BindsQueries, ExprBinder
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.resolver import list_node, type_node
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
@@ -28,22 +28,13 @@ PRESENT: Final = "(present)"
 BindItem = Callable[[ast.FromItem, Scope, Scope | None], Logical]
 
 
-class QueryBinderForJoins(Protocol):
-    """The part of the query binder that joins need."""
-
-    st: BindContext
-
-    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """Return an expression binder."""
-
-
 def may_be_lateral(item: ast.FromItem) -> bool:
     """Whether a FROM item, or an item that it joins, may refer to the items before it."""
     return getattr(item, "lateral", False) or isinstance(item, ast.FunctionRef | ast.Join)
 
 
 def bind_join(
-    binder: QueryBinderForJoins, bind_item: BindItem, item: ast.Join, scope: Scope, before: Scope | None
+    binder: BindsQueries, bind_item: BindItem, item: ast.Join, scope: Scope, before: Scope | None
 ) -> tuple[Logical, Scope]:
     """Return a join's plan and scope. `before` is the scope outside the join that its lateral items may read."""
     kind = "INNER" if item.kind == "CROSS" else item.kind

@@ -17,7 +17,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.binder.policies import QueryBinderForPolicies, lockable
+from txndb.sql.binder.expressions import BindsQueries
+from txndb.sql.binder.inheritance import key_of
+from txndb.sql.binder.policies import lockable
 from txndb.sql.binder.scope import Scope
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
@@ -36,7 +38,7 @@ Wanted = dict[int, tuple[Lock, str]]
 
 
 def bind_locking(
-    queries: QueryBinderForPolicies, clauses: Sequence[ast.Locking], plan: Logical, scope: Scope
+    queries: BindsQueries, clauses: Sequence[ast.Locking], plan: Logical, scope: Scope
 ) -> tuple[Logical, tuple[LockTarget, ...]]:
     """Return the plan with its scans locking, and the tables whose rows `ClaimRows` has to lock."""
     wanted: Wanted = {}
@@ -85,10 +87,7 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
     if isinstance(plan, Scan):
         lock, policy = wanted.get(plan.columns[0].id, (Lock.NONE, "BLOCK"))
         if policy != "BLOCK":
-            columns = dict(zip((c.position for c in plan.table.columns), plan.columns, strict=True))
-            key = tuple(columns[position] for position in plan.table.primary.columns)
-            key = key if plan.members is None else plan.columns[-2:]
-            yield LockTarget(plan.table, key, lock, policy == "NOWAIT")
+            yield LockTarget(plan.table, key_of(plan.table, plan.columns), lock, policy == "NOWAIT")
         return
     nullable: tuple[Logical, ...] = ()
     if isinstance(plan, Join):
@@ -111,7 +110,7 @@ def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
     return Project((*plan.columns, *more), plan.input, (*plan.exprs, *more))
 
 
-def _with_locks(queries: QueryBinderForPolicies, plan: Logical, wanted: Wanted) -> Logical:
+def _with_locks(queries: BindsQueries, plan: Logical, wanted: Wanted) -> Logical:
     if isinstance(plan, Scan) and plan.columns[0].id in wanted:
         lock, policy = wanted[plan.columns[0].id]
         lock = Lock.NONE if policy == "SKIP LOCKED" else lock

@@ -8,7 +8,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.dml import BoundDml, DmlBinder
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import bind_from
-from txndb.sql.binder.inheritance import is_append_rel
+from txndb.sql.binder.inheritance import key_of
 from txndb.sql.binder.scope import Scope
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.parse import ast
@@ -33,9 +33,7 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     both.merge(source)
     on = binder.condition(node.on, queries.exprs(both, "JOIN conditions"), "JOIN/ON")
     kind: JoinKind = "INNER" if all(when.matched for when in node.whens) else "LEFT"
-    key = rows.columns[table.columns.index(table.column_at(table.primary.columns[0]))]
-    if is_append_rel(table):
-        key = rows.columns[-2]
+    key = key_of(table, rows.columns)[0]
     actions = tuple(_action(binder, when, both if when.matched else source, own, key) for when in node.whens)
     use_parents(st.catalog, table)
     use_children(st.catalog, table)

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, cast
 
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import TxndbError
 from txndb.sql import functions as builtin
-from txndb.sql.binder.functions import SET_RETURNING, set_returning
+from txndb.sql.binder.functions import SET_RETURNING, argument_names, set_returning
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
@@ -59,7 +59,7 @@ class Overload(NamedTuple):
 def _schema_ids(st: BindContext, parts: Sequence[str], path: Sequence[str]) -> list[int]:
     """Return the ids of the schemas of a path. Only a qualified name finds a function in the temporary schema."""
     path = [name for name in path if len(parts) > 1 or name != st.info.temporary]
-    return [schema.id for name in path if (schema := st.catalog.schema(name, st.info.database_id))]
+    return [schema.id for schema in st.catalog.schemas_named(st.info.database_id, path)]
 
 
 def visible_functions(
@@ -76,20 +76,6 @@ def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[in
     if not call.oid:
         return visible_functions(st, call.name, call.pos)
     return [] if call.oid == ast.BUILT_IN else [(0, cast(FunctionDesc, st.catalog.by_id(call.oid)))]
-
-
-def argument_names(call: ast.FunctionCall) -> list[str]:
-    """Return the names of a call's named arguments. Raise 42601 for a duplicate or a later positional one."""
-    names: list[str] = []
-    for arg in call.args:
-        if not isinstance(arg, ast.NamedArg):
-            if names:
-                raise sql_error("42601", "positional argument cannot follow named argument", position=arg.pos)
-        elif arg.name in names:
-            raise sql_error("42601", f'argument name "{arg.name}" used more than once', position=arg.pos)
-        else:
-            names.append(arg.name)
-    return names
 
 
 def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: list[str]) -> Overload | None:

@@ -11,16 +11,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Protocol
 
 from txndb.errors import sql_error
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import BindsQueries, ExprBinder
 from txndb.sql.binder.inheritance import table_oid
 from txndb.sql.binder.inline_subqueries import all_inlined
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.resolver import OWN_TABLE, name_stored_columns
 from txndb.sql.binder.restorer import restore
-from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
+from txndb.sql.binder.scope import Scope
 from txndb.sql.binder.views import inside_definition
 from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST
 from txndb.sql.catalog.acl.lists import UPDATE
@@ -33,22 +32,9 @@ from txndb.sql.plan.logical import Barrier, Filter, Logical, Scan
 from txndb.sql.types.core import BOOL
 
 
-class QueryBinderForPolicies(Protocol):
-    """The part of the query binder that policies need."""
-
-    st: BindContext
-
-    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """Return an expression binder."""
-
-
-def policy_binder(queries: QueryBinderForPolicies, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
     """Return a binder over a row of the table. The columns that a policy reads there need no privilege."""
-    scope = Scope()
-    scope.tables.append(table.name)
-    for column, col in zip(table.columns, cols, strict=True):
-        if not column.hidden:
-            scope.columns.append(ScopeColumn(column.name, table.name, col))
+    scope = Scope.of_table(table.name, table, cols)
     scope.columns.append(table_oid(table, cols, table.name))
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return queries.exprs(scope, "policy expressions")
@@ -59,7 +45,7 @@ class Policies:
 
     def __init__(
         self,
-        queries: QueryBinderForPolicies,
+        queries: BindsQueries,
         required: RelationPrivileges,
         table: TableDesc,
         cols: Sequence[Col],
@@ -131,7 +117,7 @@ def _must_hold(message: str, holds: bool | None) -> bool:
     return True
 
 
-def readable(queries: QueryBinderForPolicies, scan: Scan, rows: Logical) -> Logical:
+def readable(queries: BindsQueries, scan: Scan, rows: Logical) -> Logical:
     """Filter a scan's `rows` by the SELECT policies of its table."""
     required = queries.st.required_privileges.of_scans[scan.columns[0].id]
     if not queries.st.required_privileges.is_restricted(required, scan.table):
@@ -139,7 +125,7 @@ def readable(queries: QueryBinderForPolicies, scan: Scan, rows: Logical) -> Logi
     return Policies(queries, required, scan.table, scan.columns).visible(rows, "SELECT", widened=True)
 
 
-def lockable(queries: QueryBinderForPolicies, scan: Scan) -> Logical:
+def lockable(queries: BindsQueries, scan: Scan) -> Logical:
     """Filter a scan by the UPDATE policies. Locking needs UPDATE on the table and on the views on the way to it."""
     required_privileges = queries.st.required_privileges
     required = required_privileges.of_scans[scan.columns[0].id]

@@ -58,9 +58,7 @@ class SqlRestorer(Restorer):
             hidden = function_exists(name) or is_aggregate(name)
             hidden |= any(other.schema_id != found.schema_id for other in self._visible_functions(name))
         else:
-            earlier = filter(
-                None, (catalog.schema(one, here) for one in self._path[: self._path.index(schema)])
-            )
+            earlier = catalog.schemas_named(here, self._path[: self._path.index(schema)])
             hidden = any(
                 catalog.name_taken(here, s.id, name) or catalog.type(here, name, s.id) for s in earlier
             )

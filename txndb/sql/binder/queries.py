@@ -85,6 +85,15 @@ class QueryBinder:
         """Return an expression binder for `scope`."""
         return ExprBinder(self.st, scope, self.bind_query, clause=clause, aggregates=aggregates)
 
+    def filtered(self, plan: Logical, scope: Scope, where: ast.Expr | None) -> Logical:
+        """Apply a WHERE clause, if there is one."""
+        if where is None:
+            return plan
+        exprs = self.exprs(scope, "WHERE")
+        condition = exprs.bind_condition(where, "WHERE")
+        plan = exprs.take_applies(plan)
+        return Filter(plan.columns, plan, (condition,))
+
     def bind_query(
         self, query: ast.Query, scope: Scope, *, keep_unknown: bool = False
     ) -> tuple[Logical, list[str]]:
@@ -164,10 +173,8 @@ class QueryBinder:
             bounds.append(first.value(exprs, expr) if exprs.applies else expr)
         return bounds
 
-    def bind_values(
-        self, body: ast.Values, scope: Scope, targets: list[SqlType] | None = None
-    ) -> tuple[Logical, list[str]]:
-        """Bind VALUES. Each column gets a common type, except where `targets` gives the types that INSERT needs."""
+    def bind_values(self, body: ast.Values, scope: Scope) -> tuple[Logical, list[str]]:
+        """Bind VALUES. Each column gets a common type."""
         exprs = self.exprs(scope.sibling(), "VALUES")
         rows = [exprs.values_of(ast.RowExpr(row)) for row in body.rows]
         width = len(rows[0])
@@ -175,14 +182,8 @@ class QueryBinder:
             if len(values) != width:
                 raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
         for i in range(width):
-            column = [row[i] for row in rows]
-            if targets is None or len(rows) > 1 or column[0].type.oid != UNKNOWN.oid:
-                column = unify(
-                    self.st,
-                    column,
-                    "VALUES",
-                    positions=[start_of(row[min(i, len(row) - 1)]) for row in body.rows],
-                )
+            places = [start_of(row[min(i, len(row) - 1)]) for row in body.rows]
+            column = unify(self.st, [row[i] for row in rows], "VALUES", positions=places)
             for cells, value in zip(rows, column, strict=True):
                 cells[i] = value
         names = [f"column{i + 1}" for i in range(width)]
@@ -228,9 +229,8 @@ class QueryBinder:
                 common_type([type_, column.type], body.op, position=place)
                 for type_, column, place in zip(types, right.columns, places, strict=True)
             ]
-            if (
-                common != types
-            ):  # As in PostgreSQL, the operands so far are combined in the types that they had.
+            # As in PostgreSQL, the operands so far are combined in the types that they had.
+            if common != types:
                 inputs, types = [self.retype(self.coerce_unknown_outputs(combined(), common), common)], common
             inputs.append(self.retype(self.coerce_unknown_outputs(right, types), types))
             if not body.all:
@@ -242,22 +242,16 @@ class QueryBinder:
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """Bind one operand of a set operation. Its untyped constants stay untyped."""
-        inner = scope.sibling()
-        if isinstance(body, ast.Query):
-            result = self.bind_query(body, inner, keep_unknown=True)
-        else:
-            result = self._bind_body(ast.Query(body=body, pos=body.pos), inner, keep_unknown=True)
-        return result
+        query = body if isinstance(body, ast.Query) else ast.Query(body=body, pos=body.pos)
+        bind = self.bind_query if query is body else self._bind_body
+        return bind(query, scope.sibling(), keep_unknown=True)
 
     def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
         """Coerce the plan's untyped constants to `types`, or to text where that is not possible."""
         if not any(c.type.oid == UNKNOWN.oid for c in plan.columns):
             return plan
-        if not isinstance(plan, Project):
-            exprs: list[Expr] = list(plan.columns)
-            below: Logical = plan
-        else:
-            exprs, below = list(plan.exprs), plan.input
+        exprs: list[Expr] = list(plan.exprs if isinstance(plan, Project) else plan.columns)
+        below = plan.input if isinstance(plan, Project) else plan
         cols = list(plan.columns)
         for i, (expr, type_) in enumerate(zip(exprs, types, strict=False)):
             if expr.type.oid == UNKNOWN.oid:
@@ -318,10 +312,15 @@ def output_column(
         found = {c for n, c in zip(names, columns, strict=True) if n == node.parts[0]}
         if len(found) > 1:
             raise sql_error("42702", f'{clause} "{node.parts[0]}" is ambiguous', position=node.pos)
-        for n, c in zip(names, columns, strict=True):
-            if n == node.parts[0]:
-                return c
+        return next(iter(found), None)
     return None
+
+
+def _output_index(node: ast.Expr, targets: list[_Target], clause: str) -> int | None:
+    """Return the index of the target that a key refers to by position or name."""
+    probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
+    column = output_column(node, [t.name for t in targets], probes, clause)
+    return None if column is None else -1 - column.id
 
 
 class SelectBinder:
@@ -355,11 +354,7 @@ class SelectBinder:
         if select.into is not None:
             raise sql_error("42601", "SELECT ... INTO is not allowed here", position=select.into.name.pos)
         plan = bind_from(self.queries, select.from_, self.scope)
-        if select.where is not None:
-            where = self.queries.exprs(self.scope, "WHERE")
-            condition = where.bind_condition(select.where, "WHERE")
-            plan = where.take_applies(plan)
-            plan = Filter(plan.columns, plan, (condition,))
+        plan = self.queries.filtered(plan, self.scope, select.where)
         if self.query.locking:
             if select.distinct:
                 self._must_not_lock("DISTINCT clause")
@@ -446,13 +441,8 @@ class SelectBinder:
 
     def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
         """Bind one expression of DISTINCT ON."""
-        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
-        column = output_column(node, [t.name for t in targets], probes, "SELECT DISTINCT ON")
-        return (
-            self._output_at(node, targets, -1 - column.id)
-            if column is not None
-            else self.exprs.bind_known(node)
-        )
+        at = _output_index(node, targets, "SELECT DISTINCT ON")
+        return self.exprs.bind_known(node) if at is None else self._output_at(node, targets, at)
 
     def _group(self, plan: Logical, targets: list[_Target], exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
         items = self.select.group_by
@@ -485,9 +475,7 @@ class SelectBinder:
         """Reject a grouping set key that names the second of two equal outputs. PostgreSQL keeps those apart."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return
-        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
-        column = output_column(node, [t.name for t in targets], probes, "GROUP BY")
-        if column is not None and any(t.expr == key for t in targets[: -1 - column.id]):
+        if any(t.expr == key for t in targets[: _output_index(node, targets, "GROUP BY") or 0]):
             message = "grouping sets over two output columns with the same expression are not supported"
             raise sql_error("0A000", message, hint="Name the two in a subquery.", position=node.pos)
 
@@ -529,35 +517,30 @@ class SelectBinder:
         return next((self._output_at(node, targets, at) for at in found), None)
 
     def _sort_items(self, targets: list[_Target]) -> list[SortItem]:
-        names = [t.name for t in targets]
         items = []
         for key in self.query.order_by:
-            expr = self._output_expr(key.expr, names, targets, "ORDER BY")
+            expr = self._output_expr(key.expr, targets, "ORDER BY")
             expr = expr or self._written_as(key.expr, targets)
             items.append(sort_item(self.exprs, key, expr))
         return items
 
-    def _output_expr(
-        self, node: ast.Expr, names: list[str], targets: list[_Target], clause: str
-    ) -> Expr | None:
+    def _output_expr(self, node: ast.Expr, targets: list[_Target], clause: str) -> Expr | None:
         """Return the output expression that an ORDER BY or GROUP BY item refers to by position or name, if any."""
         if not isinstance(node, ast.Literal | ast.ColumnRef):
             return None
         yield_point(len(targets) // 4)
-        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
         if clause == "ORDER BY" and isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
-            same = {id_ for id_, n in enumerate(names) if n == node.parts[0]}
-            exprs = [targets[i].expr for i in sorted(same)]
-            if exprs and all(e == exprs[0] for e in exprs):
-                return self._output_at(node, targets, min(same))
-        col = output_column(node, names, probes, clause)
-        return None if col is None else self._output_at(node, targets, -1 - col.id)
+            same = [at for at, target in enumerate(targets) if target.name == node.parts[0]]
+            if same and all(targets[at].expr == targets[same[0]].expr for at in same):
+                return self._output_at(node, targets, same[0])
+        at = _output_index(node, targets, clause)
+        return None if at is None else self._output_at(node, targets, at)
 
     def _group_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
         """Bind a GROUP BY key. As in PostgreSQL, an input column wins over an output name."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return self.exprs.bind(node)
-        key = self._output_expr(node, [t.name for t in targets], targets, "GROUP BY")
+        key = self._output_expr(node, targets, "GROUP BY")
         key = key or self._written_as(node, targets)
         if key is None:
             binder = self.queries.exprs(self.scope, "GROUP BY")
@@ -588,19 +571,11 @@ class SelectBinder:
         for expr, item in zip(sort_exprs, items, strict=True):
             if isinstance(expr, Const):
                 continue
-            at = places.get(expr)
-            if at is None:
-                if self.select.distinct and not self.select.distinct_on:
-                    raise sql_error(
-                        "42P10",
-                        "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
-                        position=self.query.order_by[0].pos,
-                    )
-                at = len(exprs)
-                exprs.append(expr)
-                places.append(expr)
-                cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "sort"))
-            keys.append(SortItem(cols[at], item.descending, item.nulls_first))
+            if self.select.distinct and not self.select.distinct_on and places.get(expr) is None:
+                message = "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
+                raise sql_error("42P10", message, position=self.query.order_by[0].pos)
+            column = self._key_column(expr, "sort", places, exprs, cols)
+            keys.append(SortItem(column, item.descending, item.nulls_first))
         for column in [column for target in self.claims for column in target.key]:
             if column not in cols:
                 exprs.append(column)
@@ -643,26 +618,24 @@ class SelectBinder:
             cols.append(col)
         return cols
 
+    def _key_column(self, key: Expr, name: str, places: ExprIndex, exprs: list[Expr], cols: list[Col]) -> Col:
+        """Return the projection's column for a key, which is added if it is no output."""
+        if (at := places.get(key)) is not None:
+            return cols[at]
+        places.append(key)
+        exprs.append(key)
+        cols.append(key if isinstance(key, Col) else self.st.new_col(key.type, name))
+        return cols[-1]
+
     def _distinct_on(
-        self,
-        distinct_by: list[Expr],
-        exprs: list[Expr],
-        cols: list[Col],
-        keys: list[SortItem],
+        self, distinct_by: list[Expr], exprs: list[Expr], cols: list[Col], keys: list[SortItem]
     ) -> tuple[Expr, ...]:
-        on: list[Expr] = []
-        places = ExprIndex(exprs if distinct_by else ())
-        for expr in distinct_by:
-            at = places.get(expr)
-            if at is None:
-                at = len(exprs)
-                places.append(expr)
-                exprs.append(expr)
-                cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "on"))
-            if cols[at] not in on:
-                on.append(cols[at])
+        if not distinct_by:
+            return ()
+        places = ExprIndex(exprs)
+        on = dict.fromkeys(self._key_column(expr, "on", places, exprs, cols) for expr in distinct_by)
         leading = [k.expr for k in keys[: len(on)]]
-        if on and any(k not in on for k in leading):
+        if any(k not in on for k in leading):
             raise sql_error(
                 "42P10",
                 "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",

@@ -6,54 +6,20 @@ WITH RECURSIVE r(n) AS (VALUES (1) UNION SELECT n + 1 FROM r WHERE n < 5)
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import takewhile
-from typing import Protocol
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import common_type, type_display
 from txndb.sql.binder.cte_search_cycle import SearchCycleColumns
-from txndb.sql.binder.expressions import ExprBinder, start_of, target_places
-from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.expressions import BindsQueries, start_of, target_places
+from txndb.sql.binder.scope import BindContext, Recursion, Scope
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Col
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
-from txndb.sql.types.core import TEXT, UNKNOWN, SqlType
-
-
-class Recursion(msgspec.Struct):
-    """A CTE whose recursive term is being bound."""
-
-    table: ast.CommonTable
-    names: list[str]
-    columns: tuple[Col, ...]
-    number: int
-    parent: Scope | None
-    uses: set[int] = set()
-    """The positions of its references. This is a set because a CTE nested in the term is bound at each use."""
-    added: int = 0
-    """The number of columns that SEARCH and CYCLE added."""
-
-
-class QueryBinderForRecursion(Protocol):
-    """The part of the query binder that recursive CTEs need."""
-
-    st: BindContext
-
-    def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
-        """Bind one operand of a set operation."""
-
-    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """Coerce the plan's untyped constants to these types."""
-
-    def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """Coerce the plan's columns to these types."""
-
-    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """Return an expression binder."""
+from txndb.sql.types.core import TEXT, UNKNOWN
 
 
 def names_itself(table: ast.CommonTable) -> bool:
@@ -69,29 +35,14 @@ def _place_of_name(tree: object, name: str) -> int:
         for at, inner in enumerate(tree.with_):
             if inner.name == name:
                 return 0 if inner.recursive else _place_of_name(tree.with_[: at + 1], name)
-    parts = (
-        msgspec.structs.astuple(tree)
-        if isinstance(tree, ast.Node)
-        else tree
-        if isinstance(tree, tuple)
-        else ()
-    )
-    return min(filter(None, [_place_of_name(part, name) for part in parts]), default=0)
+    parts = msgspec.structs.astuple(tree) if isinstance(tree, ast.Node) else tree
+    places = [_place_of_name(part, name) for part in parts] if isinstance(parts, tuple) else []
+    return min(filter(None, places), default=0)
 
 
-def _place(tree: ast.Node, is_meant: Callable[[ast.Node], bool]) -> int:
-    """Return the position of the first matching node, or 0 if there is none."""
-    stack: list[object] = [tree]
-    found = 0
-    while stack:
-        node = stack.pop()
-        if isinstance(node, tuple):
-            stack.extend(node)
-        elif isinstance(node, ast.Node):
-            if is_meant(node) and not 0 < found < node.pos:
-                found = node.pos
-            stack.extend(getattr(node, field) for field in node.__struct_fields__)
-    return found
+def _misplaced(table: ast.CommonTable, where: str, position: int) -> SqlError:
+    message = f'recursive reference to query "{table.name}" must not appear {where}'
+    return sql_error("42P19", message, position=position)
 
 
 def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
@@ -100,8 +51,7 @@ def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
     while isinstance(body, ast.Query) and not (body.order_by or body.limit or body.offset or body.with_):
         body = body.body
     if isinstance(body, ast.SetOperation) and (place := _place_of_name(body.left, table.name)):
-        message = f'recursive reference to query "{table.name}" must not appear within its non-recursive term'
-        raise sql_error("42P19", message, position=place)
+        raise _misplaced(table, "within its non-recursive term", place)
     if not isinstance(body, ast.SetOperation) or body.op != "UNION":
         raise sql_error(
             "42P19",
@@ -122,14 +72,11 @@ def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
                 f"{clause} in a recursive query is not implemented", position=place
             )
     if place := _place_of_name(query.with_, table.name):
-        message = f'recursive reference to query "{table.name}" must not appear within a subquery'
-        raise sql_error("42P19", message, position=place)
+        raise _misplaced(table, "within a subquery", place)
     return body
 
 
-def bind_recursive(
-    binder: QueryBinderForRecursion, table: ast.CommonTable, scope: Scope
-) -> tuple[Logical, list[str]]:
+def bind_recursive(binder: BindsQueries, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
     """Return the plan and the column names of a recursive CTE."""
     st, query = binder.st, table.query
     assert isinstance(query, ast.Query)
@@ -143,7 +90,7 @@ def bind_recursive(
 
 
 def _rounds(
-    binder: QueryBinderForRecursion, table: ast.CommonTable, body: ast.SetOperation, scope: Scope
+    binder: BindsQueries, table: ast.CommonTable, body: ast.SetOperation, scope: Scope
 ) -> tuple[Logical, list[str]]:
     st = binder.st
     base, names = binder.bind_operand(body.left, scope)
@@ -192,17 +139,14 @@ def reference(
     st: BindContext, recursion: Recursion, scope: Scope, position: int
 ) -> tuple[Logical, list[str]]:
     """Bind the reference to a CTE in its own recursive term."""
-    name = recursion.table.name
     recursion.uses.add(position)
     if len(recursion.uses) > 1:
-        message = f'recursive reference to query "{name}" must not appear more than once'
-        raise sql_error("42P19", message, position=position)
+        raise _misplaced(recursion.table, "more than once", position)
     if any(
         inner.host
         for inner in takewhile(lambda inner: inner.parent is not recursion.parent, scope.enclosing_scopes())
     ):
-        message = f'recursive reference to query "{name}" must not appear within a subquery'
-        raise sql_error("42P19", message, position=position)
+        raise _misplaced(recursion.table, "within a subquery", position)
     columns = tuple(st.new_col(c.type, c.name) for c in recursion.columns)
     return WorkingRows(columns, recursion.number), recursion.names
 
@@ -215,7 +159,8 @@ def _check(plan: Logical, recursion: Recursion, body: ast.QueryBody) -> bool:
     what = ""
     if isinstance(plan, Aggregation) and any(found):
         message = "aggregate functions are not allowed in a recursive query's recursive term"
-        place = _place(body, lambda n: isinstance(n, ast.FunctionCall) and fns.is_aggregate(n.name[-1]))
+        calls = (node for node in nodes_in(body) if isinstance(node, ast.FunctionCall) and node.pos)
+        place = min((call.pos for call in calls if fns.is_aggregate(call.name[-1])), default=0)
         raise sql_error("42P19", message, position=place)
     if isinstance(plan, Join):
         padded = {"LEFT": found[1], "RIGHT": found[0], "FULL": any(found), "INNER": False}
@@ -223,6 +168,5 @@ def _check(plan: Logical, recursion: Recursion, body: ast.QueryBody) -> bool:
     elif isinstance(plan, SetOp) and plan.op != "UNION" and (found[1] if plan.op == "EXCEPT" else plan.all):
         what = plan.op if any(found) else ""
     if what:
-        message = f'recursive reference to query "{recursion.table.name}" must not appear within {what}'
-        raise sql_error("42P19", message, position=_place_of_name(body, recursion.table.name))
+        raise _misplaced(recursion.table, f"within {what}", _place_of_name(body, recursion.table.name))
     return any(found)

@@ -8,39 +8,25 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any, Protocol
+from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
-from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.scope import BindContext, BindsExprs
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, MemberSet, Not
-from txndb.sql.plan.logical import ApplyKind, Logical, Project
-from txndb.sql.types.core import BOOL, SqlType, row_type
+from txndb.sql.plan.logical import ApplyKind, Project
+from txndb.sql.types.core import BOOL, row_type
 from txndb.sql.types.ordering import group_key
 
 Compare = Callable[[Any, Any], Any]
 
 
-class ExprBinderForRows(Protocol):
-    """The part of the expression binder that row subqueries need."""
-
-    st: BindContext
-
-    def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
-        """Return a subquery's plan and scope."""
-
-    def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col:
-        """Record a subquery, and return the column that will hold its result."""
-
-
 class RowQuery:
     """A subquery, and the values that its columns are compared with."""
 
-    def __init__(
-        self, exprs: ExprBinderForRows, values: Sequence[Expr], query: ast.Query, position: int
-    ) -> None:
+    def __init__(self, exprs: BindsExprs, values: Sequence[Expr], query: ast.Query, position: int) -> None:
         self._exprs = exprs
         self._plan, self._inner = exprs.inner_query(query)
         if len(values) != len(self._plan.columns):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +21,8 @@ from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
-from txndb.sql.plan.logical import Logical
+from txndb.sql.plan.logical import ApplyKind, Logical
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
 
 
@@ -66,6 +67,44 @@ class ModifyingCte(msgspec.Struct):
     plan: Any
 
 
+class Recursion(msgspec.Struct):
+    """A CTE whose recursive term is being bound."""
+
+    table: ast.CommonTable
+    names: list[str]
+    columns: tuple[Col, ...]
+    number: int
+    parent: Scope | None
+    uses: set[int] = set()
+    """The positions of its references. This is a set because a CTE nested in the term is bound at each use."""
+    added: int = 0
+    """The number of columns that SEARCH and CYCLE added."""
+
+
+Subquery = tuple[Col, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
+"""The column for its value, its plan, its kind, and the outer columns that it reads with their parameters."""
+
+
+class BindsExprs(Protocol):
+    """`expressions.ExprBinder`, as the modules that it calls see it."""
+
+    st: BindContext
+    scope: Scope
+    applies: list[Subquery]
+    for_subqueries: dict[Col, Expr]
+    positions: dict[int, int]
+
+    def bind(self, node: ast.Expr) -> Expr: ...
+    def bind_known(self, node: ast.Expr) -> Expr: ...
+    def bind_condition(self, node: ast.Expr, what: str) -> Expr: ...
+    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]: ...
+    def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr: ...
+    def in_domain(self, value: Expr, domain_id: int) -> Expr: ...
+    def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]: ...
+    def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col: ...
+    def take_applies(self, plan: Logical) -> Logical: ...
+
+
 class BindContext:
     """The state that all binders of one statement share: the catalog, parameters and counters."""
 
@@ -80,7 +119,7 @@ class BindContext:
         info: SessionInfo,
         virtual: VirtualSchemas,
         param_types: list[SqlType | None],
-        context: Any,
+        context: EvalContext,
     ) -> None:
         self.catalog = catalog
         self.info = info
@@ -88,7 +127,7 @@ class BindContext:
         self.required_privileges = RequiredPrivileges(info.acl_checker(catalog))
         self.param_types = param_types
         self.context = context
-        """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
+        """The context for reading literals whose text depends on the session (time zone, names)."""
         self.resolver: Resolver | None = None
         """Records what each name resolves to. It is set only while a definition is bound in order to be stored."""
         self.used_extension = ""
@@ -115,11 +154,11 @@ class BindContext:
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[ModifyingCte] = []
         """The data-modifying CTEs that have been planned."""
-        self.plan_modifying_cte: Any = None
+        self.plan_modifying_cte: Callable[[ast.Statement], Any] | None = None
         """The function that plans a data-modifying CTE."""
         self.being_bound: list[ast.CommonTable] = []
-        self.recursions: list[Any] = []
-        """The CTEs whose recursive term is being bound (`recursion.Recursion`)."""
+        self.recursions: list[Recursion] = []
+        """The CTEs whose recursive term is being bound."""
         self.recursions_done = 0
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
         """The volatile CTEs that have been bound. The index of each is its number."""
@@ -229,10 +268,7 @@ class BindContext:
         return found
 
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
-        if name.database is not None and name.database != self.info.database:
-            raise sql_error(
-                "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
-            )
+        must_be_here(self.info, name)
         path = self.schemas_of(name.parts, name.pos)
         filled = self.catalog.descriptors.get(self.required_privileges.fill_target_id)
         if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # the query means another table
@@ -265,6 +301,14 @@ class BindContext:
         return system or self.catalog.schema(name, self.info.database_id) is not None
 
 
+def must_be_here(info: SessionInfo, name: ast.Name) -> None:
+    """Raise 0A000 for a name in another database."""
+    if name.database is not None and name.database != info.database:
+        raise sql_error(
+            "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
+        )
+
+
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     """Return the id of the schema in which a new object is created. Raise 42501 without CREATE on it."""
     path = [schema for schema in info.effective_path(statement_catalog) if schema != info.temporary]
@@ -288,7 +332,7 @@ def _rekeyed(found: dict[str, Any], old: str, new: str) -> dict[str, Any]:
 class Scope:
     """The columns of a FROM clause; `parent` is the enclosing query's scope."""
 
-    def __init__(self, parent: Scope | None = None, host: Any = None) -> None:
+    def __init__(self, parent: Scope | None = None, host: BindsExprs | None = None) -> None:
         self.parent = parent
         self.host = host
         """For a subquery in an expression, the binder of that expression."""
@@ -324,13 +368,21 @@ class Scope:
             self.outer[column.id] = column, st.new_outer()
         return Param(column.type, self.outer[column.id][1])
 
-    def add_table(self, alias: str, names: list[str], cols: Sequence[Expr], *, position: int = 0) -> None:
+    def add_table(self, alias: str, names: list[str], cols: Sequence[Expr]) -> None:
         """Add the columns of a FROM item under one alias."""
         if alias and alias in self.tables:
             raise sql_error("42712", f'table name "{alias}" specified more than once')
         self.tables.append(alias)
         for name, col in zip(names, cols, strict=True):
             self.columns.append(ScopeColumn(name, alias, col))
+
+    @classmethod
+    def of_table(cls, alias: str, table: TableDesc, cols: Sequence[Col]) -> Scope:
+        """Return a scope with the visible columns of a scan."""
+        scope, pairs = cls(), zip(table.columns, cols, strict=True)
+        scope.tables.append(alias)
+        scope.columns += [ScopeColumn(column.name, alias, col) for column, col in pairs if not column.hidden]
+        return scope
 
     def read_from(self, required: RelationPrivileges) -> None:
         """Link the columns that were added last to their relation, so that reading them requires SELECT."""

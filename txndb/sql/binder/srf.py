@@ -7,24 +7,14 @@ They run after grouping and window functions, except that those in GROUP BY run 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError
-from txndb.sql.binder.scope import BindContext
-from txndb.sql.plan.expr import (
-    Case,
-    Coalesce,
-    Col,
-    Expr,
-    MakeArray,
-    Param,
-    SetCall,
-    is_volatile,
-    transform,
-    walk,
-)
+from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.plan.expr import Case, Coalesce, Col, Expr, MakeArray, SetCall, is_volatile, transform, walk
 from txndb.sql.plan.logical import Apply, FunctionScan, Join, Logical, ValuesRows
 from txndb.sql.types.core import SqlType, row_type
 
@@ -48,14 +38,18 @@ def add_sets(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical
         calls = _innermost(exprs)
         plan, made = _advanced(st, plan, calls)
 
-        def replace(node: Expr, calls: list[SetCall] = calls, made: list[Expr] = made) -> Expr | None:
-            return made[calls.index(node)] if isinstance(node, SetCall) and node in calls else None
-
-        rebuilt = {
-            id(expr): transform(expr, replace) for expr in exprs
-        }  # an output that is also a sort key stays shared
-        exprs = [rebuilt[id(expr)] for expr in exprs]
+        exprs = transform_all(exprs, partial(_value_of, calls, made))
     return plan, exprs
+
+
+def transform_all(exprs: list[Expr], change: Callable[[Expr], Expr | None]) -> list[Expr]:
+    """Transform several expressions. An output that is also a sort key stays shared."""
+    made = {id(expr): transform(expr, change) for expr in exprs}
+    return [made[id(expr)] for expr in exprs]
+
+
+def _value_of(calls: list[SetCall], values: list[Expr], node: Expr) -> Expr | None:
+    return values[calls.index(node)] if isinstance(node, SetCall) and node in calls else None
 
 
 def _innermost(exprs: list[Expr]) -> list[SetCall]:
@@ -96,19 +90,15 @@ def _advanced(st: BindContext, plan: Logical, calls: list[SetCall]) -> tuple[Log
 
 def join_function_scan(st: BindContext, plan: Logical, scan: FunctionScan) -> Logical:
     """Join each row of `plan` with the rows of a function scan, whose arguments may read its columns."""
-    outer: dict[int, tuple[Col, int]] = {}
+    lateral = Scope()
 
     def outer_param(node: Expr) -> Expr | None:
-        if not isinstance(node, Col):
-            return None
-        if node.id not in outer:
-            outer[node.id] = node, st.new_outer()
-        return Param(node.type, outer[node.id][1])
+        return lateral.outer_param(st, node) if isinstance(node, Col) else None
 
     scan = msgspec.structs.replace(scan, args=tuple(transform(arg, outer_param) for arg in scan.args))
     width = (*plan.columns, *scan.columns)
-    if outer:
-        return Apply(width, plan, scan, "lateral", tuple(outer.values()))
+    if lateral.outer:
+        return Apply(width, plan, scan, "lateral", tuple(lateral.outer.values()))
     if isinstance(plan, ValuesRows) and plan.rows == ((),):
         return scan  # a SELECT without FROM
     return Join(width, "INNER", plan, scan, ())

@@ -7,37 +7,20 @@ FROM t WHERE EXISTS (SELECT FROM u WHERE u.a = t.a)
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.inline_subqueries import inlined
-from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.scope import BindContext, BindsExprs, Scope, Subquery
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, SubqueryFailure, columns_of, transform
-from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
+from txndb.sql.plan.logical import Apply, Logical, Project, ValuesRows, is_volatile_plan
 
 CHAIN_MAX: Final = 128
 GROUP_MAX: Final = 40
 
-Subquery = tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
-"""The column for its value, its plan, its kind, and the outer columns that it reads with their parameters."""
 
-
-class ExprBinderForSubqueries(Protocol):
-    """The part of the expression binder that subqueries need."""
-
-    st: BindContext
-    scope: Scope
-    applies: list[Subquery]
-
-    def bind(self, node: ast.Expr) -> Expr:
-        """Bind one expression."""
-
-    def take_applies(self, plan: Logical) -> Logical:
-        """Put an `Apply` over `plan` for each subquery bound so far."""
-
-
-def columns_read(exprs: ExprBinderForSubqueries, expr: Expr) -> list[Col]:
+def columns_read(exprs: BindsExprs, expr: Expr) -> list[Col]:
     """Return the current query's columns that an expression reads, directly or through its subqueries."""
     reads = {made: [column for column, _ in outer] for made, _, _, outer in exprs.applies}
     return [read for column in columns_of(expr).values() for read in reads.get(column, [column])]
@@ -51,10 +34,9 @@ def with_applies(st: BindContext, plan: Logical, applies: Sequence[Subquery]) ->
     all its members. Uncorrelated subqueries have groups of their own, so that they still run once.
     """
     for col, subplan, kind, outer in applies[:CHAIN_MAX]:
-        may_fail = col is not None and col.id in st.may_fail
+        may_fail = col.id in st.may_fail
         param = st.new_outer() if kind == "scalar" and not outer and not may_fail else None
-        made = subplan.columns if col is None else (col,)
-        plan = Apply((*plan.columns, *made), plan, subplan, kind, outer, param, may_fail=may_fail)
+        plan = Apply((*plan.columns, col), plan, subplan, kind, outer, param, may_fail=may_fail)
     for group in _groups(applies[CHAIN_MAX:]):
         row = with_applies(st, ValuesRows((), ((),)), [(col, sub, kind, ()) for col, sub, kind, _ in group])
         outer = tuple(pair for *_, pairs in group for pair in pairs)
@@ -79,14 +61,14 @@ def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
 # --- branches
 
 
-def guard_subqueries(exprs: ExprBinderForSubqueries, expr: Expr, first: int) -> Expr:
+def guard_subqueries(exprs: BindsExprs, expr: Expr, first: int) -> Expr:
     """Rewrite an expression so that the subqueries `applies[first:]` have no effect unless their value is read.
     They keep their plans, which serve many rows at once. An error becomes the subquery's value and is raised where that
     value is read. Volatile subqueries are inlined.
     """
     if any(is_volatile_plan(plan) for _, plan, _, _ in exprs.applies[first:]):
         return inlined(exprs.st, exprs.applies, expr, first)
-    made = {column.id for column, *_ in exprs.applies[first:] if column is not None} - exprs.st.may_fail
+    made = {column.id for column, *_ in exprs.applies[first:]} - exprs.st.may_fail
     exprs.st.may_fail |= made
     return (
         transform(expr, lambda e: reached(e) if isinstance(e, Col) and e.id in made else None)
@@ -115,7 +97,7 @@ class InitPlans:
     def __init__(self) -> None:
         self._values: list[tuple[Col, Logical, int]] = []
 
-    def value(self, exprs: ExprBinderForSubqueries, expr: Expr) -> Param:
+    def value(self, exprs: BindsExprs, expr: Expr) -> Param:
         """Return a parameter for an expression that reads no columns except those of the binder's subqueries."""
         st = exprs.st
         plan = Project((st.new_col(expr.type, "value"),), exprs.take_applies(ValuesRows((), ((),))), (expr,))
@@ -134,7 +116,7 @@ class InitPlans:
 
 
 def outer_aggregate(
-    scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], ExprBinderForSubqueries]
+    scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], BindsExprs]
 ) -> Param | None:
     """Bind an aggregate that belongs to an enclosing query, and return it as a parameter, or else return None. An
     aggregate belongs to the innermost query whose columns it reads."""
@@ -155,7 +137,7 @@ def outer_aggregate(
     return below.outer_param(probe.st, column)
 
 
-def _innermost_read(probe: ExprBinderForSubqueries, parts: list[ast.Expr]) -> Scope | None:
+def _innermost_read(probe: BindsExprs, parts: list[ast.Expr]) -> Scope | None:
     """Return the scope whose parent owns the innermost column that `parts` read. Return None if they read a column of
     the current query, or no column. The scopes are left unchanged."""
     scopes = list(probe.scope.enclosing_scopes())

@@ -9,40 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.fields import field_at, place_of_field, with_field
-from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions import arrays
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Subscript
-from txndb.sql.types.core import (
-    CHAR_INTERNAL,
-    INT4,
-    JSONB,
-    NAME,
-    TEXT,
-    SqlType,
-    element_of,
-)
+from txndb.sql.types.core import CHAR_INTERNAL, INT4, JSONB, NAME, TEXT, SqlType, element_of
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
-
-
-class ExprBinderForSubscripts(Protocol):
-    """The part of the expression binder that subscripts need."""
-
-    st: BindContext
-
-    def bind(self, node: ast.Expr) -> Expr:
-        """Bind one expression."""
-
-    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Expr:
-        """Bind and coerce."""
-
 
 Place = ast.Subscript | ast.Slice
 
@@ -56,7 +35,7 @@ def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
     return node, found[::-1]
 
 
-def _index(binder: ExprBinderForSubscripts, node: ast.Expr) -> Expr:
+def _index(binder: BindsExprs, node: ast.Expr) -> Expr:
     bound = binder.bind(node)
     try:
         return coerce(binder.st, bound, INT4, "a", position=node.pos)
@@ -66,7 +45,7 @@ def _index(binder: ExprBinderForSubscripts, node: ast.Expr) -> Expr:
         raise sql_error("42804", "array subscript must have type integer", position=node.pos) from None
 
 
-def _sliced(binder: ExprBinderForSubscripts, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
+def _sliced(binder: BindsExprs, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
     """Return which bounds of a slice are given, and their bound expressions."""
     pattern, given = [], []
     for place in places:
@@ -79,7 +58,7 @@ def _sliced(binder: ExprBinderForSubscripts, places: list[Place]) -> tuple[array
     return tuple(pattern), given
 
 
-def _keys(binder: ExprBinderForSubscripts, places: list[Place]) -> list[Expr]:
+def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
     """Bind the subscripts of a JSONB value as a path of text keys."""
     keys = []
     for place in places:
@@ -103,7 +82,7 @@ def _call(
     return Call(type_, name, tuple(args), fn, None, strict)
 
 
-def bind_access(binder: ExprBinderForSubscripts, node: Place, base: Expr | None = None) -> Expr:
+def bind_access(binder: BindsExprs, node: Place, base: Expr | None = None) -> Expr:
     """Bind a read of an array element, a slice or a part of a JSONB value."""
     inner, places = _places(node)
     base = base or binder.bind(inner)
@@ -137,7 +116,7 @@ def _no_subscripts(type_: SqlType, position: int) -> Exception:
 
 
 def bind_assignment(
-    binder: ExprBinderForSubscripts,
+    binder: BindsExprs,
     target: ast.Expr,
     column: SqlType,
     old: Expr,
@@ -168,9 +147,7 @@ def root_of(target: ast.Expr) -> ast.Expr:
     return target
 
 
-def with_part(
-    binder: ExprBinderForSubscripts, target: ast.Expr, old: Expr, value: Callable[[SqlType], Expr]
-) -> Expr:
+def with_part(binder: BindsExprs, target: ast.Expr, old: Expr, value: Callable[[SqlType], Expr]) -> Expr:
     """Return the value of `old` after an assignment to `target`, an element or field of it at any depth."""
     steps: list[Place | ast.FieldSelect] = []
     while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):

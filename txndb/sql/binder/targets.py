@@ -25,7 +25,14 @@ from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
 from txndb.sql.binder.views import bind_view, inside_definition, query_of_view
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.definitions import Definition
-from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, IndexDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import (
+    ALWAYS_NULL,
+    ColumnDesc,
+    IndexDesc,
+    TableDesc,
+    ViewDesc,
+    undefined_column,
+)
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
@@ -142,9 +149,7 @@ class DmlTarget:
     def column(self, name: str, position: int = 0) -> ColumnDesc:
         """Return the stored column that an assignment to this name writes."""
         if name not in self.columns:
-            raise sql_error(
-                "42703", f'column "{name}" of relation "{self.name}" does not exist', position=position
-            )
+            raise undefined_column(self.name, name, position)
         found = self.columns[name]
         if found is None:
             raise FeatureNotSupportedError(

@@ -11,9 +11,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError
-from txndb.sql.binder.calls import CallBinder, RoutineCall
+from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.binder.overloads import concrete_types
+from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.catalog.descriptors import AggregateDesc, Callee, FunctionDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
@@ -82,7 +83,7 @@ def _value(expr: Any, row: Sequence[Any], ctx: Any) -> Any:
     return expr.fn(*args) if expr.needs is None else expr.fn(ctx, *args)
 
 
-def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Expr, apply: Applier) -> Expr:
+def as_aggregate(binder: BindsExprs, node: ast.FunctionCall, call: Expr, apply: Applier) -> Expr:
     """Turn a bound function call into an aggregate if the function is one. Otherwise return it unchanged."""
     function = binder.st.catalog.by_id(called_id(call))
     if not isinstance(call, Call) or not isinstance(function, FunctionDesc) or function.aggregate is None:
@@ -100,13 +101,4 @@ def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Expr, apply: 
     given = [arg.type.with_typmod(-1) for arg in call.args]
     state = concrete_types([one.type_oid for one in function.inputs], given)(function.aggregate.state_oid)
     folding = UserAggregate(binder.st.catalog, function.aggregate, state, given, apply)
-    return Call(
-        folding.final.type,
-        call.name,
-        (gathered,),
-        folding,
-        None,
-        False,
-        "s",
-        "session",
-    )
+    return Call(folding.final.type, call.name, (gathered,), folding, None, False, "s", "session")

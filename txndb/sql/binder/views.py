@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Protocol
 
+from txndb.sql.binder.expressions import BindsQueries
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.checker import AclChecker
@@ -14,20 +14,12 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.logical import Barrier, Logical
 
 
-class QueryBinderForViews(Protocol):
-    """The part of the query binder that views need."""
-
-    st: BindContext
-
-    def bind_query(self, query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]: ...
-
-
 def query_of_view(st: BindContext, view: ViewDesc) -> ast.Query:
     query: ast.Query = restore(st.catalog, view.query)
     return query
 
 
-def bind_view(binder: QueryBinderForViews, view: ViewDesc) -> Logical:
+def bind_view(binder: BindsQueries, view: ViewDesc) -> Logical:
     """Return the plan of a view's rows."""
     st = binder.st
     with inside_definition(st, st.required_privileges.inside(view)):

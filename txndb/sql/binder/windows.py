@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -19,10 +19,11 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, type_display, unify
 from txndb.sql.binder.inline_subqueries import inlined
-from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.scope import BindContext, BindsExprs
+from txndb.sql.binder.srf import transform_all
 from txndb.sql.functions.registry import WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Call, Expr, Frame, WindowCall, columns_of, transform, walk
+from txndb.sql.plan.expr import Aggregate, Call, Expr, Frame, WindowCall, columns_of, walk
 from txndb.sql.plan.logical import Logical, Window
 from txndb.sql.types.core import (
     DATE,
@@ -38,29 +39,6 @@ from txndb.sql.types.core import (
     UNKNOWN,
     SqlType,
 )
-
-
-class ExprBinderForWindows(Protocol):
-    """The part of the expression binder that window functions need."""
-
-    st: BindContext
-    applies: list[Any]
-
-    def bind(self, node: ast.Expr) -> Expr:
-        """Bind one expression."""
-
-    def bind_known(self, node: ast.Expr) -> Expr:
-        """Bind one expression. An unknown type becomes text."""
-
-    def bind_condition(self, node: ast.Expr, what: str) -> Expr:
-        """Bind a boolean expression."""
-
-    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]:
-        """Bind the keys of an ORDER BY."""
-
-    def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr:
-        """Resolve an operator over bound arguments."""
-
 
 Windows = dict[str, ast.WindowSpec]
 """The named windows of a SELECT, each merged with the window that it builds on."""
@@ -103,7 +81,7 @@ def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
     )
 
 
-def bind_call(binder: ExprBinderForWindows, node: ast.FunctionCall, windows: Windows) -> Expr:
+def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> Expr:
     """Bind a call with an OVER clause."""
     assert node.over is not None
     name = node.name[-1]
@@ -148,9 +126,7 @@ def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> t
     return args[0].type if found.result.category == "P" else found.result, args
 
 
-def _frame(
-    binder: ExprBinderForWindows, spec: ast.WindowSpec, order: tuple[tuple[Expr, bool, bool], ...]
-) -> Frame:
+def _frame(binder: BindsExprs, spec: ast.WindowSpec, order: tuple[tuple[Expr, bool, bool], ...]) -> Frame:
     frame, position = spec.frame, spec.pos
     if frame is None:
         return Frame()
@@ -192,7 +168,7 @@ def _misplaced(start: ast.FrameBound, end: ast.FrameBound) -> str:
 
 
 def _offset(
-    binder: ExprBinderForWindows,
+    binder: BindsExprs,
     mode: str,
     bound: ast.FrameBound,
     order: tuple[tuple[Expr, bool, bool], ...],
@@ -252,11 +228,7 @@ def _measured(st: BindContext, key: Expr) -> Expr | None:
 
 def add_windows(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
     """Add operators for the window functions in `exprs`. Return the plan and the rewritten `exprs`."""
-    calls: list[WindowCall] = []
-    for expr in exprs:
-        for node in walk(expr):
-            if isinstance(node, WindowCall) and node not in calls:
-                calls.append(node)
+    calls = dict.fromkeys(node for expr in exprs for node in walk(expr) if isinstance(node, WindowCall))
     if not calls:
         return plan, exprs
     made = {call: st.new_col(call.type, call.name) for call in calls}
@@ -267,7 +239,4 @@ def add_windows(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logi
     for group in sorted(groups.values(), key=lambda g: -len(g[0].partition) - len(g[0].order)):
         columns = (*plan.columns, *(made[call] for call in group))
         plan = Window(columns, plan, tuple(group))
-    made_of = {
-        id(expr): transform(expr, lambda e: made[e] if isinstance(e, WindowCall) else None) for expr in exprs
-    }
-    return plan, [made_of[id(expr)] for expr in exprs]
+    return plan, transform_all(exprs, lambda e: made[e] if isinstance(e, WindowCall) else None)

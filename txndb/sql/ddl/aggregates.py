@@ -8,14 +8,12 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.dml import no_rows
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.overloads import is_determined
-from txndb.sql.binder.scope import Scope
+from txndb.sql.binder.scope import Scope, must_be_here
 from txndb.sql.binder.user_aggregates import called_id, plain_call
 from txndb.sql.catalog.descriptors import AggregateDesc, ArgumentDesc, Callee, FunctionDesc
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.routines import argument_of, store_routine
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.functions.resolve import POLYMORPHIC

@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.dml import assign, bind_default, column_type, no_rows
+from txndb.sql.binder.dml import assign, bind_default, column_type
 from txndb.sql.binder.domains import base_type, bind_check
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.from_clause import check_unreferenced_ctes, make_scan
 from txndb.sql.binder.policies import policy_binder
 from txndb.sql.binder.queries import QueryBinder
@@ -238,9 +238,7 @@ def _no_subquery(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
 
 def row_binder(st: BindContext, table: TableDesc, clause: str = "check constraints") -> ExprBinder:
     """Return a binder of expressions over a stored row. The id of each column is its position."""
-    scope = Scope()
-    visible = [column for column in table.columns if not column.hidden]
-    cols = [Col(column_type(column), column.position, column.name) for column in visible]
-    scope.add_table(table.name, [column.name for column in visible], cols)
+    cols = [Col(column_type(column), column.position, column.name) for column in table.columns]
+    scope = Scope.of_table(table.name, table, cols)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return ExprBinder(st, scope, _no_subquery, clause=clause)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, Descriptor, SequenceDesc, TableDesc, recorded
@@ -11,7 +12,7 @@ from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.extensions import find_extension
-from txndb.sql.ddl.lookup import find_table, maybe_table, must_be_here
+from txndb.sql.ddl.lookup import find_table, maybe_table
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.sequences import renew_sequence

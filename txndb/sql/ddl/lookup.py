@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from txndb.errors import sql_error
+from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     SequenceDesc,
@@ -14,14 +15,6 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.parse import ast
-
-
-def must_be_here(info: SessionInfo, name: ast.Name) -> None:
-    """Raise 0A000 for a name in another database."""
-    if name.database is not None and name.database != info.database:
-        raise sql_error(
-            "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
-        )
 
 
 def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.calls import gives_whole_result, result_type
 from txndb.sql.binder.overloads import is_determined, visible_functions
+from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc
 from txndb.sql.catalog.names import quote_identifier
@@ -18,7 +19,6 @@ from txndb.sql.catalog.signatures import argument_type, signature_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_argument_default, define_body
 from txndb.sql.ddl.dependents import drop_objects
-from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.privileges import owns_schema
 from txndb.sql.ddl.roles import find_role

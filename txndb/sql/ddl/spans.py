@@ -5,8 +5,8 @@ from __future__ import annotations
 from txndb.encoding.keys import decode_element, decode_table_prefix, encode_int, index_prefix, prefix_end
 from txndb.errors import sql_error
 from txndb.sql import types
-from txndb.sql.binder.dml import assign, no_rows
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.dml import assign
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog

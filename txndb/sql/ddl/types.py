@@ -9,10 +9,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.binder.scope import target_schema_id
+from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.parse import ast
 
 LABEL_BYTES_MAX = 63

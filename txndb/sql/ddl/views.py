@@ -9,14 +9,13 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.restorer import restore
-from txndb.sql.binder.scope import Scope, target_schema_id
+from txndb.sql.binder.scope import Scope, must_be_here, target_schema_id
 from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, rowid_key
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.alter_views import check_view_options
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_query
-from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.options import with_persistence, with_storage
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for

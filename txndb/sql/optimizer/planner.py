@@ -11,9 +11,9 @@ from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.limits import TARGETS_MAX
 from txndb.sql.binder.calls import bind_routine, has_side_effects
 from txndb.sql.binder.child_tables import bind_child_tables
-from txndb.sql.binder.dml import BoundDml, DmlBinder, no_rows
+from txndb.sql.binder.dml import BoundDml, DmlBinder
 from txndb.sql.binder.dml_policies import with_privilege_checks
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.from_clause import check_unreferenced_ctes
 from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.binder.merge import bind_merge

@@ -9,9 +9,8 @@ from typing import Final, NamedTuple
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall, result_type
 from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.binder.dml import no_rows
 from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.fields import place_of_field
 from txndb.sql.binder.resolver import name_stored_columns
 from txndb.sql.binder.restorer import restore

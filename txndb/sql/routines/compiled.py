@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from txndb.sql.binder.coerce import coerce_explicitly
-from txndb.sql.binder.dml import no_rows
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.inline_subqueries import InlineQuery
 from txndb.sql.binder.scope import BindContext, Scope

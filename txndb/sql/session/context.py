@@ -12,8 +12,7 @@ from typing import Any
 from txndb.ids import physical_us
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.dml import no_rows
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
