@@ -30,10 +30,6 @@ _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
 INFORMATION_SCHEMA_OID = 13000
 
 
-def quote_identifier(name: str) -> str:
-    return quote_ident(name)
-
-
 def split_name(text: str) -> list[str]:
     """Split a possibly qualified and quoted name into its case-folded parts."""
     parts: list[str] = []
@@ -57,10 +53,8 @@ def by_oid(context: CatalogContext, oid: int) -> Descriptor | None:
 def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc | None:
     """Find a user-defined type in the named schema or on the search path."""
     catalog, info = context.catalog, context.info
-    for schema in (parts[-2],) if len(parts) > 1 else info.search_path:
-        found = catalog.schema(schema, info.database_id)
-        stored = catalog.type(info.database_id, parts[-1], found.id) if found is not None else None
-        if stored is not None:
+    for schema in catalog.schemas_named(info.database_id, parts[-2:-1] or info.search_path):
+        if stored := catalog.type(info.database_id, parts[-1], schema.id):
             return stored
     return None
 
@@ -71,8 +65,8 @@ def stored_type_name(context: CatalogContext, oid: int) -> str | None:
     if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
         return None
     schema = context.catalog.by_id(stored.schema_id)
-    prefix = "" if schema is None or type_is_visible(context, oid) else f"{quote_identifier(schema.name)}."
-    return prefix + quote_identifier(stored.name) + "[]" * (oid % 2)
+    prefix = "" if schema is None or type_is_visible(context, oid) else f"{quote_ident(schema.name)}."
+    return prefix + quote_ident(stored.name) + "[]" * (oid % 2)
 
 
 def type_is_visible(context: CatalogContext, oid: int) -> bool:
@@ -115,7 +109,7 @@ class CatalogNames:
         source = self.context.virtual.names
         if source is not None:
             return int(source.oid_of(self.context, kind, name))
-        raise self._no_function(name)
+        raise sql_error("42883", f'function "{name}" does not exist')
 
     def _functions(self, text: str) -> list[FunctionDesc]:
         """Find the user-defined functions of a name, and of the argument types in parentheses if there are any."""
@@ -170,9 +164,6 @@ class CatalogNames:
                 return known.name
         raise sql_error("XX000", f"invalid internal value for enum: {number}")
 
-    def _no_function(self, name: str) -> SqlError:
-        return sql_error("42883", f'function "{name}" does not exist')
-
     def _schema(self, name: str) -> int:
         fixed = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}.get(name)
         if fixed is not None:
@@ -209,8 +200,7 @@ class CatalogNames:
     def _name_of(self, kind: str, oid: int) -> str | None:
         source = self.context.virtual.names
         if source is not None and kind in ("regclass", "regproc", "regprocedure"):
-            found_name: str | None = source.name_of(self.context, kind, oid)
-            return found_name
+            return source.name_of(self.context, kind, oid)
         match kind:
             case "regclass":
                 return self._relation_name(oid)
@@ -226,21 +216,21 @@ class CatalogNames:
                 if oid == INFORMATION_SCHEMA_OID:
                     return "information_schema"
                 found = by_oid(self.context, oid)
-                return quote_identifier(found.name) if isinstance(found, SchemaDesc) else None
+                return quote_ident(found.name) if isinstance(found, SchemaDesc) else None
             case "regrole":
                 role = by_oid(self.context, oid)
-                return quote_identifier(role.name) if role is not None else None
+                return quote_ident(role.name) if role is not None else None
         return None
 
     def _relation_name(self, oid: int) -> str | None:
         catalog = self.context.catalog
         found = by_oid(self.context, oid)
         if isinstance(found, TableDesc | SequenceDesc | ViewDesc):
-            return quote_identifier(found.name)
+            return quote_ident(found.name)
         for table in catalog.tables(self.context.info.database_id):
             for index in table.all_indexes:
                 if index.id == oid:
-                    return quote_identifier(index.name)
+                    return quote_ident(index.name)
         for virtual in self.context.virtual.tables():
             if virtual.oid == oid:
                 prefix = "" if virtual.schema == "pg_catalog" else f"{virtual.schema}."

@@ -226,11 +226,7 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     @property
     def is_public(self) -> bool:
         """Whether non-superusers may read the table. No txndb-specific table is public."""
-        return (
-            self.schema in ("pg_catalog", "information_schema")
-            and self.name not in _SECRET
-            and self.schema != INTERNAL
-        )
+        return self.schema in ("pg_catalog", "information_schema") and self.name not in _SECRET
 
 
 class CatalogContext(msgspec.Struct, eq=False):
@@ -289,11 +285,14 @@ class VirtualSchemas:
     """The registry of virtual tables and catalog functions: filled when a node is composed, constant afterwards."""
 
     def __init__(
-        self, tables: Sequence[VirtualTable] = (), functions: Sequence[CatalogFunction] = ()
+        self,
+        tables: Sequence[VirtualTable] = (),
+        functions: Sequence[CatalogFunction] = (),
+        names: NameSource | None = None,
     ) -> None:
         self._tables: dict[tuple[str, str], VirtualTable] = {}
         self._functions: dict[tuple[str, int], CatalogFunction] = {}
-        self.names: NameSource | None = None
+        self.names = names
         for table in tables:
             self.register(table)
         for function in functions:

@@ -9,7 +9,6 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.context import DdlContext
@@ -23,6 +22,7 @@ from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParamet
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION, GUARDED, ROLE, display_name, warn_if_misleading
+from txndb.sql.types.text.strings import quote_ident
 
 
 async def set_setting(
@@ -51,7 +51,7 @@ def _set_value(node: ast.SetParameter) -> str | None:
     if not node.values:
         return None
     if node.name == "search_path":
-        return ", ".join(quote_identifier(v) for v in node.values)
+        return ", ".join(quote_ident(v) for v in node.values)
     return ", ".join(node.values)
 
 

@@ -40,7 +40,6 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import load_catalog
@@ -63,7 +62,7 @@ from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.parse import ast, parse, parse_one
 from txndb.sql.parse.walk import transform_tree
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.text.strings import quote_literal
+from txndb.sql.types.text.strings import quote_ident, quote_literal
 from txndb.txn.api import ReadView
 from txndb.versions import Since
 
@@ -89,7 +88,7 @@ class _TextContext(BindContext):
 def _serial_text(catalog: Catalog, column: object) -> str:
     """Return the default of a column that owns a sequence. It has no schema, and older nodes know it by its text."""
     own = catalog.descriptors.get(getattr(column, "sequence_id", 0))
-    return f"nextval({quote_literal(quote_identifier(own.name))}::regclass)" if own else ""
+    return f"nextval({quote_literal(quote_ident(own.name))}::regclass)" if own else ""
 
 
 def _session(catalog: Catalog, owner: Any, path: tuple[str, ...]) -> SessionInfo:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from decimal import Decimal
-from typing import Final
 
 from txndb.sql.catalog.activity import AdvisoryLock, SessionState
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
-from txndb.sql.system.relations import Maker, Row, View
+from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 
@@ -133,15 +132,3 @@ def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
                 "tablespaces_total": one.copying.parts_total,
                 "tablespaces_streamed": one.copying.parts_done,
             }
-
-
-MAKERS: Final[dict[str, Maker]] = {
-    make.__name__: make
-    for make in (
-        pg_stat_activity,
-        pg_stat_ssl,
-        pg_locks,
-        pg_stat_progress_create_index,
-        pg_stat_progress_basebackup,
-    )
-}

@@ -168,10 +168,8 @@ def type_facts(oid: int) -> TypeFacts:
     )
     kind = "p" if type_.element == RECORD.oid else kind
     category = "P" if kind == "p" and type_.element else category
-    by_value, storage = (
-        length in (1, 2, 4, 8) and name != "macaddr8",
-        _STORAGES.get(name, "x" if length == -1 else "p"),
-    )
+    by_value = length in (1, 2, 4, 8) and name != "macaddr8"
+    storage = _STORAGES.get(name, "x" if length == -1 else "p")
     return TypeFacts(length, by_value, kind, category, align, storage, collation, _io_functions(type_))
 
 
@@ -195,18 +193,8 @@ def _registered_functions() -> Iterator[Function]:
         for f in chain.from_iterable(table.values()):
             variadic = f.variadic.oid if f.variadic else 0
             args = (*f.args, variadic) if variadic else f.args
-            yield Function(
-                0,
-                f.name,
-                args,
-                f.result.oid,
-                "f",
-                f.strict,
-                f.volatility,
-                variadic,
-                table is SET_FUNCTIONS,
-                f.extension,
-            )
+            facts = f.strict, f.volatility, variadic, table is SET_FUNCTIONS, f.extension
+            yield Function(0, f.name, args, f.result.oid, "f", *facts)
     for a in chain(*AGGREGATES.values(), *WINDOW_FUNCTIONS.values()):
         kind = "a" if a.name in AGGREGATES else "w"
         yield Function(0, a.name, a.args, a.result.oid, kind, False, extension=a.extension)
@@ -288,7 +276,7 @@ class Builtins:
                 "prosrc": "aggregate_dummy" if f.kind == "a" else f.name,
             }
 
-    def pg_aggregate(self, view: View) -> Iterator[Row]:
+    def pg_aggregate(self) -> Iterator[Row]:
         """List the built-in aggregates, whose state has no SQL type."""
         for f in self.functions:
             if f.kind == "a":

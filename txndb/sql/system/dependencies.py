@@ -127,9 +127,8 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
                 continue
             if target.object_id in installed:
                 yield _row(_located(catalog, source), installed[target.object_id], "n")
-            if (
-                target.object_id not in catalog.descriptors
-            ):  # an extension, or a constant's object in another database
+            # The target may be an extension, or a constant's object in another database.
+            if target.object_id not in catalog.descriptors:
                 continue
             is_identity = (
                 isinstance(found, SequenceDesc) and _column(catalog.by_id(target[0]), target.key).identity

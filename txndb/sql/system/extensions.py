@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
-from txndb.sql.system.relations import Maker, Row, View
+from txndb.sql.system.relations import Row, View
 
 
 def extension_oid(found: ExtensionDesc) -> int:
@@ -62,9 +61,3 @@ def pg_available_extension_versions(view: View) -> Iterator[Row]:
                 "schema": "pg_catalog" if one is PLPGSQL else None,
                 "comment": one.comment,
             }
-
-
-MAKERS: Final[dict[str, Maker]] = {
-    maker.__name__: maker
-    for maker in (pg_extension, pg_available_extensions, pg_available_extension_versions)
-}

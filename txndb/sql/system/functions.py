@@ -17,25 +17,25 @@ from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.acl.lists import item_text
 from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
-from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, stored_type_name, type_is_visible
+from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
 from txndb.sql.catalog.readset import relations_of
-from txndb.sql.catalog.virtual import CatalogContext, VirtualTable, session_of
+from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
+from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
-from txndb.sql.system.domains import domain_checks
 from txndb.sql.system.extensions import available_extensions
 from txndb.sql.system.objects import (
     BOUND_OF,
     SCHEMA_OIDS,
+    UTF8,
     check_definition,
     check_oid,
     constraint_definition,
     default_text,
+    domain_checks,
     held_text,
     index_column,
     index_definition,
-    indexes_of,
 )
 from txndb.sql.system.partitions import bound_definition
 from txndb.sql.system.triggers import trigger_definition
@@ -68,8 +68,8 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.text.strings import quote_ident
 
-_UTF8: Final = 6
 _EPOCH_2000_US: Final = 946_684_800_000_000
 
 Relation = tuple[str, str]
@@ -90,25 +90,16 @@ def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
     found: Any = catalog.derived.get(key)
     if found is None:
         names = {s.id: s.name for s in catalog.schemas(database_id)}
-        found = {t.oid: (t.schema, t.name) for t in _virtual_tables(context)}
+        found = {t.oid: (t.schema, t.name) for t in context.virtual.tables()}
         for table in catalog.tables(database_id):
             schema = names.get(table.schema_id, "")
             found[table.id] = (schema, table.name)
-            for index, _ in indexes_of(table):
+            for index in table.named_indexes:
                 found[index.id] = (schema, index.name)
         for other in catalog.relations(database_id):
             found[other.id] = (names.get(other.schema_id, ""), other.name)
         catalog.derived[key] = found
     return found  # type: ignore[no-any-return]
-
-
-def _virtual_tables(context: CatalogContext) -> list[VirtualTable]:
-    return list(context.virtual.tables())
-
-
-def _path(context: CatalogContext) -> tuple[str, ...]:
-    path = context.info.search_path
-    return path if "pg_catalog" in path else ("pg_catalog", *path)
 
 
 def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
@@ -117,7 +108,8 @@ def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
     if found is None:
         return None
     schema, name = found
-    for candidate in _path(context):
+    path = context.info.search_path
+    for candidate in path if "pg_catalog" in path else ("pg_catalog", *path):
         if candidate == schema:
             return True
         if _exists(context, candidate, name):
@@ -137,13 +129,8 @@ def relation_name(context: CatalogContext, oid: int) -> str | None:
     found = _relation(context, oid)
     if found is None:
         return None
-    name = quote_identifier(found[1])
-    return name if table_is_visible(context, oid) else f"{quote_identifier(found[0])}.{name}"
-
-
-def _visible(context: CatalogContext, oid: int) -> bool:
-    """Types, functions and operators are all in pg_catalog, which is always searched."""
-    return True
+    name = quote_ident(found[1])
+    return name if table_is_visible(context, oid) else f"{quote_ident(found[0])}.{name}"
 
 
 # --- definitions
@@ -164,28 +151,15 @@ def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc
     return context.catalog.index(context.info.database_id, found[1], schema.id)
 
 
-def _index_definition(context: CatalogContext, oid: int) -> str | None:
-    found = _find_index(context, oid)
-    if found is None:
-        return None
-    return index_definition(context, *found, relations_by_oid(context)[oid][0])
-
-
-def _index_part(context: CatalogContext, oid: int, column: int, pretty: bool) -> str | None:
-    found = _find_index(context, oid)
-    if found is None:
+def _index_definition(context: CatalogContext, oid: int, column: int = 0, pretty: bool = False) -> str | None:
+    if (found := _find_index(context, oid)) is None:
         return None
     table, index = found
     if column == 0:
-        schema = relations_by_oid(context)[oid][0]
-        return index_definition(
-            context, table, index, "" if pretty and table_is_visible(context, oid) else schema, pretty
-        )
-    return (
-        index_column(context, table, index, column - 1, pretty)
-        if 0 < column <= len(index.columns + index.include)
-        else ""
-    )
+        schema = "" if pretty and table_is_visible(context, oid) else relations_by_oid(context)[oid][0]
+        return index_definition(context, table, index, schema, pretty)
+    exists = 0 < column <= len(index.columns + index.include)
+    return index_column(context, table, index, column - 1, pretty) if exists else ""
 
 
 def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
@@ -196,7 +170,7 @@ def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
     if found is None:
         found = {}
         for table in context.catalog.tables(context.info.database_id):
-            oids = [index.id for index, primary in indexes_of(table) if primary or index.constraint]
+            oids = [index.id for index in table.named_indexes if index is table.primary or index.constraint]
             oids += [check_oid(table, at) for at in range(len(table.checks))]
             oids += [key.id for key in table.foreign_keys]
             found.update((oid, table) for oid in oids)
@@ -205,16 +179,9 @@ def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
 
 
 def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
-    def find(table_id: int) -> tuple[TableDesc, str]:
-        found = context.catalog.by_id(table_id)
-        assert isinstance(found, TableDesc)
-        schema = context.catalog.by_id(found.schema_id)
-        name = schema.name if schema is not None else ""
-        return found, "" if table_is_visible(context, table_id) else name
-
     table = _tables_by_constraint(context).get(oid)
     if table is not None:
-        return constraint_definition(context, table, oid, find, pretty=pretty)
+        return constraint_definition(context, table, oid, partial(relation_name, context), pretty)
     for known, domain, check in domain_checks(context.catalog, context.info.database_id):
         if known == oid:
             return check_definition(context, domain, check, pretty)
@@ -231,7 +198,7 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
     if not isinstance(sequence, SequenceDesc):
         return None
     schema, name = relations_by_oid(context)[sequence.id]
-    return f"{quote_identifier(schema)}.{quote_identifier(name)}"
+    return f"{quote_ident(schema)}.{quote_ident(name)}"
 
 
 def _text_itself(env: Any, expression: str, relation: int, pretty: bool = False) -> str | None:
@@ -275,14 +242,11 @@ def _role_name(context: CatalogContext, oid: int) -> str:
 # --- names to oids
 
 
-def _to_reg(kind: str) -> Callable[[CatalogContext, str], int | None]:
-    def look_up(context: CatalogContext, name: str) -> int | None:
-        try:
-            return CatalogNames(context).oid_of(kind, name)
-        except SqlError:
-            return None
-
-    return look_up
+def _to_reg(kind: str, context: CatalogContext, name: str) -> int | None:
+    try:
+        return CatalogNames(context).oid_of(kind, name)
+    except SqlError:
+        return None
 
 
 # --- privileges
@@ -315,14 +279,12 @@ def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
 
 
 def _current_schema(context: CatalogContext) -> str | None:
-    return next(
-        (
-            s
-            for s in context.info.schemas_to_search(context.catalog, None)
-            if s != context.info.temporary and context.catalog.schema(s, context.info.database_id) is not None
-        ),
-        None,
+    path = (
+        name
+        for name in context.info.schemas_to_search(context.catalog, None)
+        if name != context.info.temporary
     )
+    return next((one.name for one in context.catalog.schemas_named(context.info.database_id, path)), None)
 
 
 def _my_temporary(context: CatalogContext) -> int:
@@ -380,14 +342,7 @@ def _version(context: CatalogContext) -> str:
     return f"PostgreSQL {number} (txndb)" if "txndb" not in number else f"PostgreSQL {number}"
 
 
-_SIZES: Final = (
-    ("bytes", 1),
-    ("kB", 1 << 10),
-    ("MB", 1 << 20),
-    ("GB", 1 << 30),
-    ("TB", 1 << 40),
-    ("PB", 1 << 50),
-)
+_SIZES: Final = tuple((name, 1024**at) for at, name in enumerate(("bytes", "kB", "MB", "GB", "TB", "PB")))
 
 
 def size_of_text(text: str) -> int:
@@ -414,15 +369,16 @@ def size_text(size: int) -> str:
     raise AssertionError("the last unit takes everything")
 
 
-def _nothing(context: CatalogContext, *args: Any) -> None:
-    return None
-
-
 def _constant(value: Any) -> Callable[..., Any]:
     return lambda context, *args: value
 
 
 Rows = Iterator[CatalogFunction]
+
+
+_ALWAYS_VISIBLE: Final = words(
+    "operator opclass opfamily collation conversion statistics_obj ts_config ts_dict ts_parser ts_template"
+)
 
 
 def _described() -> Rows:
@@ -431,22 +387,20 @@ def _described() -> Rows:
     yield f("pg_get_userbyid", (OID,), NAME, _role_name)
     yield f("pg_get_expr", (TEXT, OID, BOOL), TEXT, _text_itself, with_env=True, optional=1)
     yield f("pg_get_indexdef", (OID,), TEXT, _index_definition)
-    yield f("pg_get_indexdef", (OID, INT4, BOOL), TEXT, _index_part)
+    yield f("pg_get_indexdef", (OID, INT4, BOOL), TEXT, _index_definition)
     yield f("pg_get_constraintdef", (OID, BOOL), TEXT, _constraint, optional=1)
     yield f("pg_get_serial_sequence", (TEXT, TEXT), TEXT, _serial_sequence)
     yield f("pg_get_viewdef", (ANY, BOOL), TEXT, _view_definition, optional=1)
     yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition, optional=1)
-    yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _nothing, optional=1)
+    yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _constant(None), optional=1)
     for name in ("pg_get_function_sqlbody", "pg_get_functiondef"):
-        yield f(name, (OID,), TEXT, _nothing)
+        yield f(name, (OID,), TEXT, _constant(None))
     yield f("pg_relation_is_publishable", (REGCLASS,), BOOL, _publishable)
     yield f("pg_table_is_visible", (OID,), BOOL, table_is_visible)
     yield f("pg_type_is_visible", (OID,), BOOL, type_is_visible)
     yield f("acldefault", (CHAR_INTERNAL, OID), array_of(ACLITEM), _default_acl)
-    for kind in ("operator", "opclass", "opfamily", "collation", "conversion"):
-        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, _visible)
-    for kind in ("statistics_obj", "ts_config", "ts_dict", "ts_parser", "ts_template"):
-        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, _visible)
+    for kind in sorted(_ALWAYS_VISIBLE):
+        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, _constant(True))
 
 
 def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -> str | None:
@@ -481,18 +435,9 @@ def _endpoint(side: str, part: int, context: CatalogContext) -> str | int | None
     return found and (found[1] if part else parse_inet(found[0].partition("%")[0]))
 
 
-_COUNTED: Final = (
-    "numscans",
-    "tuples_returned",
-    "tuples_fetched",
-    "tuples_inserted",
-    "tuples_updated",
-    "tuples_deleted",
-    "tuples_hot_updated",
-    "live_tuples",
-    "dead_tuples",
-    "blocks_fetched",
-    "blocks_hit",
+_COUNTED: Final = words(
+    """numscans tuples_returned tuples_fetched tuples_inserted tuples_updated tuples_deleted tuples_hot_updated
+    live_tuples dead_tuples blocks_fetched blocks_hit"""
 )
 """PostgreSQL's per-relation counters. They are not collected here, and read as after pg_stat_reset()."""
 
@@ -519,7 +464,7 @@ def _of_session() -> Rows:
     yield f("pg_is_in_recovery", (), BOOL, _constant(False), reads_catalog=False)
     yield f("pg_my_temp_schema", (), OID, _my_temporary)
     yield f("pg_is_other_temp_schema", (OID,), BOOL, _other_temporary)
-    for what in _COUNTED:
+    for what in sorted(_COUNTED):
         yield f(f"pg_stat_get_{what}", (OID,), INT8, _constant(0))
     yield f(
         "pg_trigger_depth",
@@ -531,7 +476,7 @@ def _of_session() -> Rows:
     )
     yield f("pg_blocking_pids", (INT4,), array_of(INT4), _constant([]))
     yield f("pg_tablespace_location", (OID,), TEXT, _constant(""))
-    yield f("pg_encoding_to_char", (INT4,), NAME, lambda context, code: "UTF8" if code == _UTF8 else "")
+    yield f("pg_encoding_to_char", (INT4,), NAME, lambda context, code: "UTF8" if code == UTF8 else "")
     yield f("pg_char_to_encoding", (NAME,), INT4, _encoding_number)
     yield f("getdatabaseencoding", (), NAME, _constant("UTF8"))
     yield f(
@@ -540,25 +485,22 @@ def _of_session() -> Rows:
     for side in ("client", "server"):
         yield f(f"inet_{side}_addr", (), INET, partial(_endpoint, side, 0))
         yield f(f"inet_{side}_port", (), INT4, partial(_endpoint, side, 1))
-    for name, result in (("regclass", REGCLASS), ("regtype", REGTYPE), ("regproc", REGPROC)):
-        yield f(f"to_{name}", (TEXT,), result, _to_reg(name))
-    yield f("to_regprocedure", (TEXT,), REGPROCEDURE, _to_reg("regprocedure"))
-    yield f("to_regnamespace", (TEXT,), REGNAMESPACE, _to_reg("regnamespace"))
-    yield f("to_regrole", (TEXT,), REGROLE, _to_reg("regrole"))
+    for result in (REGCLASS, REGTYPE, REGPROC, REGPROCEDURE, REGNAMESPACE, REGROLE):
+        yield f(f"to_{result.name}", (TEXT,), result, partial(_to_reg, result.name))
 
 
 def _encoding_number(context: CatalogContext, name: str) -> int:
-    return _UTF8 if name.upper().replace("-", "").replace("_", "") in ("UTF8", "UNICODE") else -1
+    return UTF8 if name.upper().replace("-", "").replace("_", "") in ("UTF8", "UNICODE") else -1
 
 
 def _sizes() -> Rows:
     yield CatalogFunction("pg_size_bytes", (TEXT,), INT8, lambda context, text: size_of_text(text))
     yield CatalogFunction("pg_size_pretty", (INT8,), TEXT, lambda context, size: size_text(size))
     for name in ("pg_table_size", "pg_relation_size", "pg_total_relation_size", "pg_indexes_size"):
-        yield CatalogFunction(name, (REGCLASS,), INT8, _nothing)
-    yield CatalogFunction("pg_relation_size", (REGCLASS, TEXT), INT8, _nothing)
-    yield CatalogFunction("pg_database_size", (ANY,), INT8, _nothing)
-    yield CatalogFunction("pg_tablespace_size", (ANY,), INT8, _nothing)
+        yield CatalogFunction(name, (REGCLASS,), INT8, _constant(None))
+    yield CatalogFunction("pg_relation_size", (REGCLASS, TEXT), INT8, _constant(None))
+    yield CatalogFunction("pg_database_size", (ANY,), INT8, _constant(None))
+    yield CatalogFunction("pg_tablespace_size", (ANY,), INT8, _constant(None))
 
 
 def _options(context: CatalogContext, options: list[str]) -> list[tuple[str, str | None]]:
@@ -573,16 +515,11 @@ def _expanded(context: CatalogContext, items: list[Any]) -> list[tuple[Any, int]
 def _keywords(context: CatalogContext) -> list[tuple[str, str, bool, str]]:
     words = {"U": "unreserved", "C": "unreserved (cannot be function or type name)"}
     words |= {"T": "reserved (can be function or type name)", "R": "reserved"}
-    return [(word, code, True, words[code]) for word, code in keyword_categories()]
-
-
-def keyword_categories() -> list[tuple[str, str]]:
-    """List (keyword, category letter) pairs, sorted by keyword."""
-    found = []
-    for word in sorted(KEYWORDS):
-        letter = "R" if word in RESERVED else "T" if word in TYPE_OR_FUNCTION else "U"
-        found.append((word.lower(), letter))
-    return found
+    codes = {
+        word: "R" if word in RESERVED else "T" if word in TYPE_OR_FUNCTION else "U"
+        for word in sorted(KEYWORDS)
+    }
+    return [(word.lower(), code, True, words[code]) for word, code in codes.items()]
 
 
 def _sets() -> Rows:

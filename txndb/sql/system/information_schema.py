@@ -6,7 +6,7 @@ Reference: ISO/IEC 9075-11.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -15,20 +15,20 @@ from txndb.sql.catalog.descriptors import (
     COLLATIONS,
     ArgumentDesc,
     ColumnDesc,
-    IndexDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
+    ViewDesc,
 )
-from txndb.sql.system.information_schema_usage import qualified_name
+from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.system.objects import (
     ACTION_NAMES,
     collation_of,
     default_text,
-    indexes_of,
+    qualified_name,
     schema_name,
     schemas,
-    sequence_type,
+    yes,
 )
 from txndb.sql.system.relations import Relation, Row, View
 from txndb.sql.system.routines import data_type_columns
@@ -43,6 +43,7 @@ from txndb.sql.types.core import (
     VARCHAR,
     find_type,
     format_type,
+    type_by_oid,
 )
 from txndb.sql.types.datetime.interval import fields_of
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
@@ -55,7 +56,6 @@ _CACHED_DATABASES_MAX: Final = 16
 
 
 def info_schemata(view: View) -> Iterator[Row]:
-    """Schemas."""
     for _, name, owner in schemas(view):
         role = view.catalog.by_id(owner)
         yield {
@@ -65,15 +65,13 @@ def info_schemata(view: View) -> Iterator[Row]:
         }
 
 
+def _table_names(database: str, schema: str, name: str) -> dict[str, Any]:
+    return {"table_catalog": database, "table_schema": schema, "table_name": name}
+
+
 def _table_row(view: View, schema: str, name: str, kind: str, insertable: str) -> Row:
-    return {
-        "table_catalog": view.info.database,
-        "table_schema": schema,
-        "table_name": name,
-        "table_type": kind,
-        "is_insertable_into": insertable,
-        "is_typed": "NO",
-    }
+    facts = {"table_type": kind, "is_insertable_into": insertable, "is_typed": "NO"}
+    return _table_names(view.info.database, schema, name) | facts
 
 
 def info_tables(view: View) -> Iterator[Row]:
@@ -85,46 +83,32 @@ def info_tables(view: View) -> Iterator[Row]:
         if not table.query:
             yield _table_row(view, schema_name(view, table.schema_id), table.name, "BASE TABLE", "YES")
     for found in view.catalog.views(view.info.database_id):
-        yield _table_row(
-            view, schema_name(view, found.schema_id), found.name, "VIEW", "YES" if found.writable else "NO"
-        )
+        yield _table_row(view, schema_name(view, found.schema_id), found.name, "VIEW", yes(found.writable))
 
 
 def info_views(view: View) -> Iterator[Row]:
-    """Views."""
     for relation in view.relations:
         if relation.kind == "v":
-            yield _view_row(view, relation.schema, relation.name, None)
+            yield _table_names(view.info.database, relation.schema, relation.name) | _view_columns(
+                False, (), "none"
+            )
     for found in view.catalog.views(view.info.database_id):
         instead = {event for t in found.triggers if t.timing == "INSTEAD" for event in t.events}
-        able = {
-            "is_updatable": found.writable,
-            "is_insertable_into": found.writable,
-            "is_trigger_updatable": "UPDATE" in instead,
-            "is_trigger_deletable": "DELETE" in instead,
-            "is_trigger_insertable_into": "INSERT" in instead,
-        }
         yield {
-            **_view_row(
-                view, schema_name(view, found.schema_id), found.name, f" {view_sql(view.context, found)};"
-            ),
-            **{column: "YES" if value else "NO" for column, value in able.items()},
-            "check_option": dict(found.options).get("check_option", "none").upper(),
+            **qualified_name(view, "table", found),
+            **_view_columns(found.writable, instead, dict(found.options).get("check_option", "none")),
+            "view_definition": f" {view_sql(view.context, found)};",
         }
 
 
-def _view_row(view: View, schema: str, name: str, text: str | None) -> Row:
+def _view_columns(writable: object, instead: Collection[str], check_option: str) -> dict[str, Any]:
     return {
-        "table_catalog": view.info.database,
-        "table_schema": schema,
-        "table_name": name,
-        "view_definition": text,
-        "check_option": "NONE",
-        "is_updatable": "NO",
-        "is_insertable_into": "NO",
-        "is_trigger_updatable": "NO",
-        "is_trigger_deletable": "NO",
-        "is_trigger_insertable_into": "NO",
+        "check_option": check_option.upper(),
+        "is_updatable": yes(writable),
+        "is_insertable_into": yes(writable),
+        "is_trigger_updatable": yes("UPDATE" in instead),
+        "is_trigger_deletable": yes("DELETE" in instead),
+        "is_trigger_insertable_into": yes("INSERT" in instead),
     }
 
 
@@ -172,9 +156,7 @@ def _column_row(
     found = find_type(type_oid)
     array = found is not None and bool(found.element) and not found.is_vector
     return {
-        "table_catalog": database,
-        "table_schema": schema,
-        "table_name": table,
+        **_table_names(database, schema, table),
         "column_name": name,
         "ordinal_position": number,
         "data_type": "ARRAY" if array else "character" if type_oid == BPCHAR.oid else format_type(type_oid),
@@ -225,7 +207,7 @@ def _identity(view: View, column: ColumnDesc) -> dict[str, Any]:
         "identity_increment": str(sequence.increment),
         "identity_maximum": str(sequence.max_value),
         "identity_minimum": str(sequence.lowest),
-        "identity_cycle": "YES" if sequence.cycle else "NO",
+        "identity_cycle": yes(sequence.cycle),
     }
 
 
@@ -236,59 +218,43 @@ def _is_identity(view: View, sequence: SequenceDesc) -> bool:
     )
 
 
+def _stored_column(view: View, owner: TableDesc | ViewDesc, column: ColumnDesc) -> Row:
+    place = view.info.database, schema_name(view, owner.schema_id), owner.name
+    row = _column_row(*place, column.name, column.position + 1, column.type_oid, column.typmod)
+    return {**row, **_type_names(view, column), "is_nullable": yes(not column.not_null)}
+
+
 def info_columns(view: View) -> Iterator[Row]:
-    """Columns."""
     yield from _system_columns(view.relations, view.info.database)
-    yield from _view_columns(view)
-    for table in view.catalog.tables(view.info.database_id):
-        schema = schema_name(view, table.schema_id)
-        for column in table.columns:
-            if not column.hidden:
-                row = _column_row(
-                    view.info.database,
-                    schema,
-                    table.name,
-                    column.name,
-                    column.position + 1,
-                    column.type_oid,
-                    column.typmod,
-                )
-                yield {
-                    **row,
-                    **_type_names(view, column),
-                    "column_default": None
-                    if column.generated or column.identity
-                    else default_text(view.context, table, column),
-                    **_identity(view, column),
-                    **collation_columns(view, column),
-                    "is_nullable": "NO" if column.not_null else "YES",
-                    "is_generated": "NEVER" if column.generated is None else "ALWAYS",
-                    "generation_expression": column.generated and default_text(view.context, table, column),
-                    "is_updatable": "YES",
-                }
-
-
-def _view_columns(view: View) -> Iterator[Row]:
     for found in view.catalog.views(view.info.database_id):
-        schema = schema_name(view, found.schema_id)
         for column in found.columns:
-            number, kind = column.position + 1, column.type_oid
-            row = _column_row(
-                view.info.database, schema, found.name, column.name, number, kind, column.typmod
-            )
             yield {
-                **row,
-                **_type_names(view, column),
-                "is_nullable": "YES",
-                "is_updatable": "YES" if column.position in found.writable else "NO",
+                **_stored_column(view, found, column),
+                "is_updatable": yes(column.position in found.writable),
             }
+    for table in view.catalog.tables(view.info.database_id):
+        for column in visible_columns(table).values():
+            field = "column_default" if column.generated is None else "generation_expression"
+            yield {
+                **_stored_column(view, table, column),
+                field: default_text(view.context, table, column),
+                **_identity(view, column),
+                **collation_columns(view, column),
+                "is_generated": "NEVER" if column.generated is None else "ALWAYS",
+                "is_updatable": "YES",
+            }
+
+
+def _constraint_row(view: View, table: TableDesc, name: str, on: TableDesc) -> Row:
+    return qualified_name(view, "constraint", table, name) | qualified_name(view, "table", on)
 
 
 def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
     """(name, type, attnums) of the constraints, NOT NULL ones included, as the standard has them."""
-    for index, primary in indexes_of(table):
+    for index in table.named_indexes:
+        primary = index is table.primary
         if primary or (index.constraint and not index.operators):
-            yield index.name, "PRIMARY KEY" if primary else "UNIQUE", _numbers(index)
+            yield index.name, "PRIMARY KEY" if primary else "UNIQUE", [at + 1 for at in index.columns]
     for check in table.checks:
         yield check.name, "CHECK", [at + 1 for at in check.expression.own_columns]
     for key in table.foreign_keys:
@@ -298,32 +264,11 @@ def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
             yield _not_null_name(table, column.position + 1), "CHECK", [column.position + 1]
 
 
-def _numbers(index: IndexDesc) -> list[int]:
-    return [position + 1 for position in index.columns]
-
-
 def _not_null_name(table: TableDesc | TypeDesc, number: int) -> str:
     return f"{table.schema_id}_{table.id}_{number}_not_null"
 
 
-def _constraint_row(view: View, table: TableDesc | TypeDesc, name: str) -> dict[str, Any]:
-    return {
-        "constraint_catalog": view.info.database,
-        "constraint_schema": schema_name(view, table.schema_id),
-        "constraint_name": name,
-    }
-
-
-def _table_of(view: View, table: TableDesc) -> dict[str, Any]:
-    return {
-        "table_catalog": view.info.database,
-        "table_schema": schema_name(view, table.schema_id),
-        "table_name": table.name,
-    }
-
-
 def info_table_constraints(view: View) -> Iterator[Row]:
-    """Constraints."""
     for table in view.catalog.tables(view.info.database_id):
         deferrals = {index.name: index.deferral for index in table.indexes}
         deferrals.update({key.name: key.deferral for key in table.foreign_keys})
@@ -331,10 +276,9 @@ def info_table_constraints(view: View) -> Iterator[Row]:
         for name, kind, _ in _constraints(table):
             deferral = deferrals.get(name, "")
             yield {
-                **_constraint_row(view, table, name),
-                **_table_of(view, table),
+                **_constraint_row(view, table, name, table),
                 "constraint_type": kind,
-                "is_deferrable": "YES" if deferral else "NO",
+                "is_deferrable": yes(deferral),
                 "initially_deferred": "YES" if deferral == "d" else "NO",
                 "enforced": "YES",
                 "nulls_distinct": None if kind != "UNIQUE" else "NO" if name in alike else "YES",
@@ -342,18 +286,17 @@ def info_table_constraints(view: View) -> Iterator[Row]:
 
 
 def info_referential_constraints(view: View) -> Iterator[Row]:
-    """Foreign keys."""
     for table in view.catalog.tables(view.info.database_id):
         for key in table.foreign_keys:
-            parent = view.catalog.by_id(key.table_id)
-            assert isinstance(parent, TableDesc)
+            parent = table_of(view.catalog, key.table_id)
             index = parent.referenced_index(key.referenced)
-            named = index is not None and index.constraint
             yield {
-                **_constraint_row(view, table, key.name),
-                "unique_constraint_catalog": view.info.database if named else None,
-                "unique_constraint_schema": schema_name(view, parent.schema_id) if named else None,
-                "unique_constraint_name": index.name if index is not None and named else None,
+                **qualified_name(view, "constraint", table, key.name),
+                **(
+                    qualified_name(view, "unique_constraint", parent, index.name)
+                    if index and index.constraint
+                    else {}
+                ),
                 "match_option": "FULL" if key.match == "f" else "NONE",
                 "update_rule": ACTION_NAMES[key.on_update],
                 "delete_rule": ACTION_NAMES[key.on_delete],
@@ -377,13 +320,16 @@ def info_check_constraints(view: View) -> Iterator[Row]:
     for table in owners:
         for check in table.checks:
             yield {
-                **_constraint_row(view, table, check.name),
+                **qualified_name(view, "constraint", table, check.name),
                 "check_clause": f"({definition_sql(view.context, check.expression, table)})",
             }
         for column in table.columns:
             if column.not_null and not column.hidden:
                 name = _not_null_name(table, column.position + 1)
-                yield {**_constraint_row(view, table, name), "check_clause": f"{column.name} IS NOT NULL"}
+                yield {
+                    **qualified_name(view, "constraint", table, name),
+                    "check_clause": f"{column.name} IS NOT NULL",
+                }
 
 
 def info_key_column_usage(view: View) -> Iterator[Row]:
@@ -394,8 +340,7 @@ def info_key_column_usage(view: View) -> Iterator[Row]:
                 places = _places_in_key(view, table, name) if kind == "FOREIGN KEY" else [None] * len(numbers)
                 for at, number in enumerate(numbers, 1):
                     yield {
-                        **_constraint_row(view, table, name),
-                        **_table_of(view, table),
+                        **_constraint_row(view, table, name, table),
                         "column_name": table.column_at(number - 1).name,
                         "ordinal_position": at,
                         "position_in_unique_constraint": places[at - 1],
@@ -410,14 +355,12 @@ def info_constraint_column_usage(view: View) -> Iterator[Row]:
                 continue
             for number in numbers:
                 column = table.column_at(number - 1).name
-                yield {**_constraint_row(view, table, name), **_table_of(view, table), "column_name": column}
+                yield {**_constraint_row(view, table, name, table), "column_name": column}
         for key in table.foreign_keys:
-            parent = view.catalog.by_id(key.table_id)
-            assert isinstance(parent, TableDesc)
+            parent = table_of(view.catalog, key.table_id)
             for position in key.referenced:
                 yield {
-                    **_constraint_row(view, table, key.name),
-                    **_table_of(view, parent),
+                    **_constraint_row(view, table, key.name, parent),
                     "column_name": parent.column_at(position).name,
                 }
 
@@ -427,23 +370,19 @@ def info_constraint_table_usage(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for name, kind, _ in _constraints(table):
             if kind not in ("CHECK", "FOREIGN KEY"):
-                yield {**_constraint_row(view, table, name), **_table_of(view, table)}
+                yield _constraint_row(view, table, name, table)
         for key in table.foreign_keys:
-            parent = view.catalog.by_id(key.table_id)
-            assert isinstance(parent, TableDesc)
-            yield {**_constraint_row(view, table, key.name), **_table_of(view, parent)}
+            parent = table_of(view.catalog, key.table_id)
+            yield _constraint_row(view, table, key.name, parent)
 
 
 def info_sequences(view: View) -> Iterator[Row]:
-    """Sequences."""
     for sequence in view.catalog.sequences(view.info.database_id):
         if _is_identity(view, sequence):
             continue
         yield {
-            "sequence_catalog": view.info.database,
-            "sequence_schema": schema_name(view, sequence.schema_id),
-            "sequence_name": sequence.name,
-            "data_type": sequence_type(sequence),
+            **qualified_name(view, "sequence", sequence),
+            "data_type": str(type_by_oid(sequence.type_oid)),
             "numeric_precision": _BITS[sequence.type_oid],
             "numeric_precision_radix": 2,
             "numeric_scale": 0,
@@ -451,10 +390,9 @@ def info_sequences(view: View) -> Iterator[Row]:
             "minimum_value": str(sequence.lowest),
             "maximum_value": str(sequence.max_value),
             "increment": str(sequence.increment),
-            "cycle_option": "YES" if sequence.cycle else "NO",
+            "cycle_option": yes(sequence.cycle),
         }
 
 
-def info_catalog_name(view: View) -> Iterator[Row]:
-    """The database."""
+def info_information_schema_catalog_name(view: View) -> Iterator[Row]:
     yield {"catalog_name": view.info.database}

@@ -17,20 +17,9 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.system.objects import schema_name
+from txndb.sql.system.objects import qualified_name, specific_name, yes
 from txndb.sql.system.relations import Maker, Row, View
 from txndb.sql.system.roles import all_roles
-
-
-def _yes(truth: bool) -> str:
-    return "YES" if truth else "NO"
-
-
-def _place(
-    view: View, prefix: str, found: TableDesc | ViewDesc | SequenceDesc | FunctionDesc | TypeDesc
-) -> dict[str, str]:
-    parts = {"catalog": view.info.database, "schema": schema_name(view, found.schema_id), "name": found.name}
-    return {f"{prefix}_{part}": value for part, value in parts.items()}
 
 
 def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool) -> Iterator[dict[str, str]]:
@@ -45,7 +34,7 @@ def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool)
                     "grantor": role_name(view.catalog, item.grantor_id),
                     "grantee": "PUBLIC" if public else role_name(view.catalog, item.grantee_id),
                     "privilege_type": WORDS[letter],
-                    "is_grantable": _yes(owns or letter in item.options),
+                    "is_grantable": yes(owns or letter in item.options),
                 }
 
 
@@ -59,8 +48,8 @@ def _on_tables(to_public: bool, view: View) -> Iterator[Row]:
         for row in _granted(view, found.owner_id, acl_of(found), ALL["table"], to_public):
             yield (
                 row
-                | _place(view, "table", found)
-                | {"with_hierarchy": _yes(row["privilege_type"] == "SELECT")}
+                | qualified_name(view, "table", found)
+                | {"with_hierarchy": yes(row["privilege_type"] == "SELECT")}
             )
 
 
@@ -70,14 +59,14 @@ def _on_columns(to_public: bool, view: View) -> Iterator[Row]:
             for row in _granted(
                 view, found.owner_id, merged(acl_of(found) + column.acl), ALL["column"], to_public
             ):
-                yield row | _place(view, "table", found) | {"column_name": column.name}
+                yield row | qualified_name(view, "table", found) | {"column_name": column.name}
 
 
 def _on_routines(to_public: bool, view: View) -> Iterator[Row]:
     for found in view.catalog.functions(view.info.database_id):
-        place = _place(view, "routine", found) | _place(view, "specific", found)
+        place = qualified_name(view, "routine", found) | specific_name(view, "specific", found)
         for row in _granted(view, found.owner_id, acl_of(found), ALL["function"], to_public):
-            yield row | place | {"specific_name": f"{found.name}_{found.id}"}
+            yield row | place
 
 
 def _of_usage(to_public: bool, view: View) -> Iterator[Row]:
@@ -89,7 +78,7 @@ def _of_usage(to_public: bool, view: View) -> Iterator[Row]:
     for found in objects:
         kind = "DOMAIN" if isinstance(found, TypeDesc) else "SEQUENCE"
         for row in _granted(view, found.owner_id, acl_of(found), USAGE, to_public):
-            yield row | _place(view, "object", found) | {"object_type": kind}
+            yield row | qualified_name(view, "object", found) | {"object_type": kind}
 
 
 def _enabled_roles(view: View) -> Iterator[Row]:
@@ -105,7 +94,7 @@ def _applicable_roles(only_admin: bool, view: View) -> Iterator[Row]:
                 yield {
                     "grantee": role.name,
                     "role_name": role_name(view.catalog, one.role_id),
-                    "is_grantable": _yes(one.admin),
+                    "is_grantable": yes(one.admin),
                 }
 
 

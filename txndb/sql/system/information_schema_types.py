@@ -10,7 +10,7 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import COLLATIONS, ArgumentDesc, ColumnDesc, TypeDesc, recorded
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.system.information_schema import collation_columns, info_columns, size_columns
-from txndb.sql.system.information_schema_usage import qualified_name
+from txndb.sql.system.objects import qualified_name, specific_name
 from txndb.sql.system.relations import Maker, Row, View
 from txndb.sql.system.routines import data_type_columns
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid
@@ -49,10 +49,9 @@ def domains(view: View) -> Iterator[Row]:
 def domain_constraints(view: View) -> Iterator[Row]:
     for domain in _types(view):
         for check in domain.checks:
-            names = {
-                **qualified_name(view, "domain", domain),
-                **qualified_name(view, "constraint", domain, check.name),
-            }
+            names = qualified_name(view, "domain", domain) | qualified_name(
+                view, "constraint", domain, check.name
+            )
             yield names | {"is_deferrable": "NO", "initially_deferred": "NO"}
 
 
@@ -90,10 +89,7 @@ def _typed_parts(view: View) -> Iterator[tuple[Row, int, ColumnDesc | ArgumentDe
         columns = [_value_of(found)] if domain else found.columns
         yield from ((owner, column.position + 1, column) for column in columns if not column.hidden)
     for found in _accessible(view, catalog.functions(here)):
-        owner = {
-            **qualified_name(view, "object", found, f"{found.name}_{found.id}"),
-            "object_type": "ROUTINE",
-        }
+        owner = specific_name(view, "object", found) | {"object_type": "ROUTINE"}
         yield from ((owner, number, part) for number, part in enumerate((found.result, *found.arguments)))
 
 

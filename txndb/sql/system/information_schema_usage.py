@@ -8,20 +8,8 @@ from typing import Any, Final
 
 from txndb.sql.catalog.dependencies import edges_of
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.system.objects import schema_name
+from txndb.sql.system.objects import qualified_name, specific_name
 from txndb.sql.system.relations import Maker, Row, View
-
-
-def qualified_name(view: View, prefix: str, found: Any, name: str = "") -> Row:
-    return {
-        f"{prefix}_catalog": view.info.database,
-        f"{prefix}_schema": schema_name(view, found.schema_id),
-        f"{prefix}_name": name or found.name,
-    }
-
-
-def _specific(view: View, prefix: str, function: FunctionDesc) -> Row:
-    return qualified_name(view, prefix, function, f"{function.name}_{function.id}")
 
 
 def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
@@ -44,9 +32,9 @@ def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
                 continue
             row = dict(qualified_name(view, "table" if kind == "routine" else "view", user))
             if of_routines:
-                row = {**_specific(view, "specific", user), **qualified_name(view, "routine", user)}
+                row = {**specific_name(view, "specific", user), **qualified_name(view, "routine", user)}
             if isinstance(used, FunctionDesc):
-                row |= _specific(view, "routine" if of_routines else "specific", used)
+                row |= specific_name(view, "routine" if of_routines else "specific", used)
             else:
                 row |= qualified_name(view, "sequence" if kind == "sequence" else "table", used)
             names = {one.position: one.name for one in getattr(used, "columns", ())}
@@ -58,11 +46,10 @@ def _generated_columns(view: View) -> Iterator[Row]:
     for table in filter(may.owns, view.catalog.tables(view.info.database_id)):
         for source, target, _ in edges_of(table):
             if source.part == target.part == "column" and target.object_id == table.id:
-                names = {"column_name": table.column_at(target.key).name}
-                yield {
-                    **qualified_name(view, "table", table),
-                    **names,
-                    "dependent_column": table.column_at(source.key).name,
+                used, dependent = (table.column_at(one.key).name for one in (target, source))
+                yield qualified_name(view, "table", table) | {
+                    "column_name": used,
+                    "dependent_column": dependent,
                 }
 
 

@@ -8,11 +8,12 @@ from typing import Final
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, function_qualifier
-from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, split_name
+from txndb.sql.catalog.names import CatalogNames, by_oid, split_name
 from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.builtin import Builtins, Function, type_names
 from txndb.sql.system.functions import relation_name
+from txndb.sql.types.text.strings import quote_ident
 
 _SIGNATURE: Final = re.compile(r"(.*?)\s*\((.*)\)\s*\Z", re.DOTALL)
 
@@ -63,7 +64,7 @@ class BuiltinNames:
         if found is None:
             return None
         schema = function_qualifier(context, found.extension, found.name) if found.extension else ()
-        name = ".".join(map(quote_identifier, (*schema, found.name)))
+        name = ".".join(map(quote_ident, (*schema, found.name)))
         if kind == "regprocedure":
             return f"{name}({type_names(found.args).replace(', ', ',')})"
         return name if schema or len(self._builtins.by_name[found.name]) == 1 else f"pg_catalog.{name}"

@@ -7,7 +7,7 @@ its position + 1: positions are never reused, so neither are attnums.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
@@ -26,8 +26,10 @@ from txndb.sql.catalog.descriptors import (
     CheckDesc,
     ColumnDesc,
     ForeignKeyDesc,
+    FunctionDesc,
     IndexDesc,
     SchemaDesc,
+    SchemaObject,
     SequenceDesc,
     TableDesc,
     TypeDesc,
@@ -35,22 +37,24 @@ from txndb.sql.catalog.descriptors import (
     recorded,
 )
 from txndb.sql.catalog.extensions import member_prefix, type_prefix
-from txndb.sql.catalog.inheritance import parent_index, parents_with_check, parents_with_column
-from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, quote_identifier
+from txndb.sql.catalog.inheritance import (
+    parent_index,
+    parents_with_check,
+    parents_with_column,
+    table_of,
+    visible_columns,
+)
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.parse.deparse import deparse_element
-from txndb.sql.system.builtin import (
-    INVERTED_CLASSES,
-    OPERATOR_CLASS_BY_TYPE,
-    type_facts,
-)
+from txndb.sql.system.builtin import INVERTED_CLASSES, OPERATOR_CLASS_BY_TYPE, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
-from txndb.sql.types.text.strings import quote_literal
+from txndb.sql.types.core import INT4, ROW_TYPES, format_type
+from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 BOUND_OF: Final = "bound of "
 """A partition's `relpartbound` is this prefix and its id, which pg_get_expr expands."""
@@ -102,14 +106,6 @@ def default_oid(table_id: int, position: int) -> int:
     return _DEFAULTS | ((table_id * _PLACES + position) & _PLACE_MASK)
 
 
-def indexes_of(table: TableDesc) -> Iterator[tuple[IndexDesc, bool]]:
-    """Yield the user-visible indexes, and whether each is the primary key's."""
-    if table.has_primary_key:
-        yield table.primary, True
-    for index in table.indexes:
-        yield index, False
-
-
 # --- relations
 
 
@@ -133,11 +129,6 @@ def _owned(view: View, found: Relation) -> dict[str, Any]:
     return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl)}
 
 
-def is_temporary(view: View, table: Relation) -> bool:
-    schema = view.catalog.by_id(table.schema_id)
-    return isinstance(schema, SchemaDesc) and schema.name.startswith("pg_temp_")
-
-
 def pg_class(view: View) -> Iterator[Row]:
     """Tables, sequences, indexes, and the system relations themselves."""
     for at, relation in enumerate(view.relations):
@@ -159,7 +150,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relhassubclass": bool(table.child_ids),
             "relispartition": table.bound is not None,
             "relpartbound": table.bound and f"{BOUND_OF}{table.id}",
-            "relpersistence": "t" if is_temporary(view, table) else "p",
+            "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
             "relam": 0 if table.strategy else HEAP,
             "relnatts": _attribute_count(table),
             "relhasindex": table.has_primary_key or bool(table.indexes),
@@ -172,7 +163,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relhasrules": bool(table.query),
             **recorded(table),
         }
-        for index, _ in indexes_of(table):
+        for index in table.named_indexes:
             yield {
                 **_stored_class(index.id, index.name, table.schema_id, "I" if table.strategy else "i"),
                 "relhassubclass": bool(table.strategy and table.child_ids),
@@ -180,7 +171,7 @@ def pg_class(view: View) -> Iterator[Row]:
                 "relowner": table.owner_id,
                 "relam": INDEX_METHODS[index.method],
                 "relnatts": len(index.columns),
-                "relpersistence": "t" if is_temporary(view, table) else "p",
+                "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
                 **recorded(table, "relpersistence"),
                 **recorded(index, "rel"),
             }
@@ -193,7 +184,7 @@ def _other_classes(view: View) -> Iterator[Row]:
             **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
             **_owned(view, sequence),
             "relnatts": 3,
-            "relpersistence": "t" if is_temporary(view, sequence) else "p",
+            "relpersistence": "t" if view.catalog.is_temporary(sequence) else "p",
             **recorded(sequence),
         }
     for found in view.catalog.views(view.info.database_id):
@@ -201,7 +192,7 @@ def _other_classes(view: View) -> Iterator[Row]:
             **_stored_class(found.id, found.name, found.schema_id, "v"),
             **_owned(view, found),
             "relfilenode": 0,
-            "relpersistence": "t" if is_temporary(view, found) else "p",
+            "relpersistence": "t" if view.catalog.is_temporary(found) else "p",
             "relnatts": len(found.columns),
             "relhasrules": True,
             "relhastriggers": bool(found.triggers),
@@ -231,6 +222,16 @@ def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) 
             yield {**_attribute(INT4.oid, relid, name, number, 0, -1), "attisdropped": True}
 
 
+def _column(view: View, relid: int, column: ColumnDesc) -> Row:
+    """Describe a stored column. It shows the domain that it was declared with, if it has one."""
+    declared = argument_oid(view.catalog, column), -1 if column.domain_id else column.typmod
+    return _attribute(column.type_oid, relid, column.name, column.position + 1, *declared) | {
+        "atthasdef": has_default(column),
+        "attacl": acl_texts(view, column.acl or None),
+        "attcollation": collation_of(view.catalog, column),
+    }
+
+
 def _attribute(
     value_oid: int, relid: int, name: str, number: int, type_oid: int, typmod: int
 ) -> dict[str, Any]:
@@ -253,11 +254,6 @@ def _attribute(
     }
 
 
-def _declared(view: View, column: ColumnDesc) -> tuple[int, int]:
-    """The type and modifier that a column was declared with: the domain, if it has one."""
-    return argument_oid(view.catalog, column), -1 if column.domain_id else column.typmod
-
-
 def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
     """Return the oid of a column's collation: its own, its domain's or its type's. It is 0 if the type has none."""
     domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
@@ -272,30 +268,19 @@ def pg_attribute(view: View) -> Iterator[Row]:
             row = _attribute(found.type_oid, relation.oid, found.name, number, found.type_oid, -1)
             yield {**row, "attnotnull": found.not_null}
     for table in view.catalog.tables(view.info.database_id):
-        for column in table.columns:
-            if not column.hidden:
-                row = _attribute(
-                    column.type_oid,
-                    table.id,
-                    column.name,
-                    column.position + 1,
-                    *_declared(view, column),
-                )
-                yield {
-                    **row,
-                    "attnotnull": column.not_null,
-                    "atthasdef": has_default(column),
-                    "attislocal": column.local,
-                    "attacl": acl_texts(view, column.acl or None),
-                    "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
-                    "attidentity": column.identity,
-                    "attgenerated": "" if column.generated is None else "s",
-                    "atthasmissing": column.missing is not None,
-                    "attcollation": collation_of(view.catalog, column),
-                    **recorded(column),
-                }
+        for column in visible_columns(table).values():
+            yield {
+                **_column(view, table.id, column),
+                "attnotnull": column.not_null,
+                "attislocal": column.local,
+                "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
+                "attidentity": column.identity,
+                "attgenerated": "" if column.generated is None else "s",
+                "atthasmissing": column.missing is not None,
+                **recorded(column),
+            }
         yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
-        for index, _ in indexes_of(table):
+        for index in table.named_indexes:
             for number, position in enumerate((*index.columns, *index.include), 1):
                 key = table.column_at(position)
                 yield _attribute(key.type_oid, index.id, key.name, number, key.type_oid, key.typmod)
@@ -304,16 +289,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
         *view.catalog.types(view.info.database_id),
     ]
     for shown in others:
-        for column in shown.columns:
-            row = _attribute(
-                column.type_oid, shown.id, column.name, column.position + 1, *_declared(view, column)
-            )
-            yield {
-                **row,
-                "atthasdef": has_default(column),
-                "attacl": acl_texts(view, column.acl or None),
-                "attcollation": collation_of(view.catalog, column),
-            }
+        yield from (_column(view, shown.id, column) for column in shown.columns)
     for sequence in view.catalog.sequences(view.info.database_id):
         for number, (name, type_oid) in enumerate(
             (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1
@@ -363,7 +339,7 @@ def _key_option(table: TableDesc, index: IndexDesc, name: str, at: int) -> int:
 
 def pg_index(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
-        for index, primary in indexes_of(table):
+        for index in table.named_indexes:
             keys = list(enumerate(map(table.column_at, index.columns)))
             yield {
                 "indexrelid": index.id,
@@ -373,7 +349,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indisunique": index.unique or bool(index.deferral and not index.operators),
                 "indisexclusion": bool(index.operators),
                 "indnullsnotdistinct": not index.nulls_distinct,
-                "indisprimary": primary,
+                "indisprimary": index is table.primary,
                 "indimmediate": not index.deferral,
                 "indisvalid": index.valid,
                 "indisready": True,
@@ -417,23 +393,18 @@ def index_definition(
     )
     distinct = "" if index.nulls_distinct else " NULLS NOT DISTINCT"
     if index.include:
-        names = ", ".join(quote_identifier(table.column_at(p).name) for p in index.include)
-        distinct = f" INCLUDE ({names}){distinct}"
+        distinct = f" INCLUDE ({_names(table, index.include)}){distinct}"
     distinct += _with_clause(index)
     if index.where >= 0:
         distinct += f" WHERE {held_text(context, table, index.where, pretty)}"
-    prefix = f"{quote_identifier(schema)}." if schema else ""
-    on = "ONLY " * bool(table.strategy) + prefix + quote_identifier(table.name)
-    return (
-        f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
-    )
+    prefix = f"{quote_ident(schema)}." if schema else ""
+    on = "ONLY " * bool(table.strategy) + prefix + quote_ident(table.name)
+    return f"CREATE {unique}INDEX {quote_ident(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
 
 
 def _with_clause(index: IndexDesc) -> str:
     options = [one.split("=", 1) for one in recorded(index).get("reloptions", ())]
-    texts = [
-        f"{name}={text if quote_identifier(text) == text else quote_literal(text)}" for name, text in options
-    ]
+    texts = [f"{name}={text if quote_ident(text) == text else quote_literal(text)}" for name, text in options]
     return f" WITH ({', '.join(texts)})" if texts else ""
 
 
@@ -441,9 +412,7 @@ def _key_options(context: CatalogContext, table: TableDesc, index: IndexDesc, at
     """Return an index column's COLLATE clause and pattern operator class, where they are not the defaults."""
     collation, opclass = (_key_option(table, index, name, at) for name in ("indcollation", "indclass"))
     usual = collation_of(context.catalog, table.column_at(index.columns[at]))
-    words = [
-        f" COLLATE {quote_identifier(name)}" for name, oid in COLLATIONS.items() if usual != oid == collation
-    ]
+    words = [f" COLLATE {quote_ident(name)}" for name, oid in COLLATIONS.items() if usual != oid == collation]
     return "".join(words + [f" {name}" for name, oid in PATTERN_CLASSES.items() if oid == opclass])
 
 
@@ -481,7 +450,7 @@ def index_column(
     """Return the quoted name of an index's column, or its expression."""
     column = table.column_at((*index.columns, *index.include)[at])
     if column.generated is None or not column.hidden:
-        return quote_identifier(column.name)
+        return quote_ident(column.name)
     return element_text(context, table, column.generated, pretty)
 
 
@@ -495,8 +464,32 @@ def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
     }
 
 
+def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, TypeDesc, CheckDesc]]:
+    """Yield each domain CHECK constraint with its oid and its domain."""
+    for domain in catalog.types(database_id):
+        for place, check in enumerate(domain.checks):
+            yield check_oid(domain, place), domain, check
+
+
 def pg_constraint(view: View) -> Iterator[Row]:
-    """List all constraints except NOT NULL. A constraint that an index implements has the index's oid."""
+    """List the constraints of tables and domains."""
+    yield from _table_constraints(view)
+    for oid, domain, check in domain_checks(view.catalog, view.info.database_id):
+        yield {
+            **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
+            "oid": oid,
+            "conname": check.name,
+            "connamespace": domain.schema_id,
+            "contype": "c",
+            "contypid": domain.oid,
+            "convalidated": check.valid,
+            "conislocal": True,
+            "conbin": handle("CHECK", domain.id, domain.checks.index(check)),
+        }
+
+
+def _table_constraints(view: View) -> Iterator[Row]:
+    """List the constraints of tables except NOT NULL. A constraint that an index implements has the index's oid."""
     for table in view.catalog.tables(view.info.database_id):
         shared = {
             "connamespace": table.schema_id,
@@ -507,7 +500,8 @@ def pg_constraint(view: View) -> Iterator[Row]:
             "confdeltype": " ",
             "confmatchtype": " ",
         }
-        for index, primary in indexes_of(table):
+        for index in table.named_indexes:
+            primary = index is table.primary
             if primary or index.constraint:
                 above = parent_index(view.catalog, table, index)
                 yield {
@@ -539,8 +533,9 @@ def pg_constraint(view: View) -> Iterator[Row]:
 
 
 def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Any]:
-    parent = view.catalog.by_id(key.table_id)
-    index = parent.referenced_index(key.referenced) if isinstance(parent, TableDesc) else None
+    parent = table_of(view.catalog, key.table_id)
+    index = parent.referenced_index(key.referenced)
+    equalities = [_EQUALITY.get(parent.column_at(p).type_oid, 0) for p in key.referenced]
     return {
         "oid": key.id,
         "conname": key.name,
@@ -555,58 +550,41 @@ def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Any]:
         "confmatchtype": key.match,
         "conkey": [p + 1 for p in key.columns],
         "confkey": [p + 1 for p in key.referenced],
-        "conpfeqop": [_equality(parent, p) for p in key.referenced],
-        "conppeqop": [_equality(parent, p) for p in key.referenced],
-        "conffeqop": [_equality(parent, p) for p in key.referenced],
+        **dict.fromkeys(("conpfeqop", "conppeqop", "conffeqop"), equalities),
         "confdelsetcols": [p + 1 for p in key.delete_columns] or None,
     }
 
 
-def _equality(table: object, position: int) -> int:
-    """The oid of the operator that compares a column's values."""
-    assert isinstance(table, TableDesc)
-    return _EQUALITY.get(table.column_at(position).type_oid, 0)
+def _names(table: TableDesc, positions: Iterable[int]) -> str:
+    return ", ".join(quote_ident(table.column_at(position).name) for position in positions)
 
 
-def key_definition(key: ForeignKeyDesc, table: TableDesc, parent: TableDesc, schema: str = "") -> str:
-    """Format a foreign key as pg_get_constraintdef does. `schema` qualifies the referenced table if needed."""
-    columns = ", ".join(quote_identifier(table.column_at(p).name) for p in key.columns)
-    referenced = ", ".join(quote_identifier(parent.column_at(p).name) for p in key.referenced)
-    prefix = f"{quote_identifier(schema)}." if schema else ""
-    text = f"FOREIGN KEY ({columns}) REFERENCES {prefix}{quote_identifier(parent.name)}({referenced})"
+def _key_definition(context: CatalogContext, key: ForeignKeyDesc, table: TableDesc, name: str | None) -> str:
+    referenced = _names(table_of(context.catalog, key.table_id), key.referenced)
+    text = f"FOREIGN KEY ({_names(table, key.columns)}) REFERENCES {name}({referenced})"
     text += " MATCH FULL" if key.match == "f" else ""
     text += f" ON UPDATE {ACTION_NAMES[key.on_update]}" if key.on_update != "a" else ""
     text += f" ON DELETE {ACTION_NAMES[key.on_delete]}" if key.on_delete != "a" else ""
     if key.delete_columns:
-        text += f" ({', '.join(quote_identifier(table.column_at(p).name) for p in key.delete_columns)})"
+        text += f" ({_names(table, key.delete_columns)})"
     return text + _DEFERRAL[key.deferral] + ("" if key.valid else " NOT VALID")
 
 
 def constraint_definition(
-    context: CatalogContext,
-    table: TableDesc,
-    oid: int,
-    find: Callable[[int], tuple[TableDesc, str]],
-    *,
-    pretty: bool = False,
+    context: CatalogContext, table: TableDesc, oid: int, name_of: Callable[[int], str | None], pretty: bool
 ) -> str | None:
-    """Format a table's constraint as pg_get_constraintdef does; `pretty` omits needless parentheses. `find` looks up
-    another table by id, with the schema that qualifies its name."""
+    """Format a table's constraint as pg_get_constraintdef does; `pretty` omits needless parentheses. `name_of` spells
+    the name of another table."""
     for key in table.foreign_keys:
         if key.id == oid:
-            return key_definition(key, table, *find(key.table_id))
-    for index, primary in indexes_of(table):
+            return _key_definition(context, key, table, name_of(key.table_id))
+    for index in table.named_indexes:
+        primary = index is table.primary
         if index.id == oid and index.operators:
             return _exclusion_definition(context, table, index)
         if index.id == oid and (primary or index.constraint):
             keys = ", ".join(index_column(context, table, index, at) for at in range(len(index.columns)))
-            kind = (
-                "PRIMARY KEY"
-                if primary
-                else "UNIQUE"
-                if index.nulls_distinct
-                else "UNIQUE NULLS NOT DISTINCT"
-            )
+            kind = "PRIMARY KEY" if primary else "UNIQUE" + " NULLS NOT DISTINCT" * (not index.nulls_distinct)
             return f"{kind} ({keys}){_DEFERRAL[index.deferral]}"
     for place, check in enumerate(table.checks):
         if check_oid(table, place) == oid:
@@ -620,7 +598,7 @@ def _exclusion_definition(context: CatalogContext, table: TableDesc, index: Inde
     )
     text = f"EXCLUDE USING {index.method} ({keys})"
     if index.include:
-        text += f" INCLUDE ({', '.join(quote_identifier(table.column_at(p).name) for p in index.include)})"
+        text += f" INCLUDE ({_names(table, index.include)})"
     text += _with_clause(index)
     if index.where >= 0:
         text += f" WHERE ({held_text(context, table, index.where)})"
@@ -670,6 +648,23 @@ def schema_name(view: View, oid: int) -> str:
     return next((name for name, at in SCHEMA_OIDS.items() if at == oid), "")
 
 
+def qualified_name(view: View, prefix: str, found: SchemaObject, name: str = "") -> dict[str, Any]:
+    """Return the three columns with which information_schema names an object, or its part `name`."""
+    return {
+        f"{prefix}_catalog": view.info.database,
+        f"{prefix}_schema": schema_name(view, found.schema_id),
+        f"{prefix}_name": name or found.name,
+    }
+
+
+def specific_name(view: View, prefix: str, function: FunctionDesc) -> dict[str, Any]:
+    return qualified_name(view, prefix, function, f"{function.name}_{function.id}")
+
+
+def yes(truth: object) -> str:
+    return "YES" if truth else "NO"
+
+
 def pg_namespace(view: View) -> Iterator[Row]:
     lists = {s.id: acl_of(s) if s.id == PUBLIC_SCHEMA_ID else s.acl for s in _stored_schemas(view)}
     for oid, name, owner in schemas(view):
@@ -692,11 +687,6 @@ def pg_database(view: View) -> Iterator[Row]:
             "datctype": LOCALE,
             **recorded(database),
         }
-
-
-def sequence_type(sequence: SequenceDesc) -> str:
-    """Return the name of a sequence's type."""
-    return str(type_by_oid(sequence.type_oid))
 
 
 def pg_db_role_setting(view: View) -> Iterator[Row]:

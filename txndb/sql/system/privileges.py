@@ -12,21 +12,13 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
-from txndb.sql.catalog.acl.lists import (
-    ALL,
-    EXECUTE,
-    LETTERS,
-    SELECT,
-    USAGE,
-    WORDS,
-    Owned,
-    kind_of,
-)
+from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, kind_of
 from txndb.sql.catalog.descriptors import PUBLIC, AclItem, RoleDesc, SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.names import CatalogNames, quote_identifier
+from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
+from txndb.sql.types.text.strings import quote_ident
 
 _ASKED: Final = (
     ALL
@@ -78,7 +70,7 @@ def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
         return database
     of_names = {"schema": "regnamespace", "function": "regprocedure", "type": "regtype"}.get(kind, "regclass")
     if isinstance(given, str):
-        oid = names.oid_of(of_names, quote_identifier(given) if kind == "schema" else given)
+        oid = names.oid_of(of_names, quote_ident(given) if kind == "schema" else given)
     found = catalog.type_by_oid(oid) if kind == "type" else catalog.by_id(oid)
     if (
         found is not None

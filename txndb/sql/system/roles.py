@@ -9,14 +9,8 @@ from typing import Final
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import LETTERS, item_text
-from txndb.sql.catalog.descriptors import (
-    BUILT_IN_ROLES,
-    PUBLIC,
-    Acl,
-    DatabaseDesc,
-    RoleDesc,
-)
-from txndb.sql.system.relations import Maker, Row, View, handle
+from txndb.sql.catalog.descriptors import BUILT_IN_ROLES, PUBLIC, Acl, DatabaseDesc, RoleDesc
+from txndb.sql.system.relations import Row, View, handle
 
 _HIDDEN: Final = "********"
 _KINDS: Final = {"table": "r", "sequence": "S", "function": "f", "type": "T", "schema": "n"}
@@ -139,19 +133,3 @@ def pg_policies(view: View) -> Iterator[Row]:
                 "qual": policy.using and definition_sql(view.context, policy.using, table),
                 "with_check": policy.check and definition_sql(view.context, policy.check, table),
             }
-
-
-MAKERS: Final[dict[str, Maker]] = {
-    make.__name__: make
-    for make in (
-        pg_authid,
-        pg_roles,
-        pg_shadow,
-        pg_user,
-        pg_auth_members,
-        pg_group,
-        pg_default_acl,
-        pg_policy,
-        pg_policies,
-    )
-}

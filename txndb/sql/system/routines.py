@@ -15,7 +15,7 @@ from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.builtin import LANGUAGES, Builtins
-from txndb.sql.system.objects import schema_name
+from txndb.sql.system.objects import qualified_name, schema_name, specific_name, yes
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_extension, type_owner
@@ -66,11 +66,7 @@ def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
     """Rows of pg_aggregate."""
 
     def oid(callee: Callee | None) -> int:
-        return (
-            callee.function_id or next((one.oid for one in builtins.by_name.get(callee.name, ())), 0)
-            if callee
-            else 0
-        )
+        return callee.function_id or builtins.oid_by_name(callee.name) if callee else 0
 
     for function in view.catalog.functions(view.info.database_id):
         if desc := function.aggregate:
@@ -85,14 +81,6 @@ def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
                 "aggtranstype": desc.state_oid,
                 "agginitval": desc.start,
             }
-
-
-def _specific(view: View, function: FunctionDesc) -> Row:
-    return {
-        "specific_catalog": view.info.database,
-        "specific_schema": schema_name(view, function.schema_id),
-        "specific_name": f"{function.name}_{function.id}",
-    }
 
 
 def data_type_columns(view: View, argument: ArgumentDesc | ColumnDesc, prefix: str = "") -> Row:
@@ -113,11 +101,9 @@ def data_type_columns(view: View, argument: ArgumentDesc | ColumnDesc, prefix: s
 def info_routines(view: View) -> Iterator[Row]:
     for f in view.catalog.functions(view.info.database_id):
         yield {
-            **_specific(view, f),
+            **specific_name(view, "specific", f),
             **({} if f.procedure else data_type_columns(view, f.result, "type_")),
-            "routine_catalog": view.info.database,
-            "routine_schema": schema_name(view, f.schema_id),
-            "routine_name": f.name,
+            **qualified_name(view, "routine", f),
             "routine_type": f.kind.upper(),
             "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
             "routine_definition": "" if f.sql_body_kind else f.body,
@@ -125,7 +111,7 @@ def info_routines(view: View) -> Iterator[Row]:
             "parameter_style": "GENERAL",
             "is_deterministic": "YES" if f.volatility == "i" else "NO",
             "sql_data_access": "MODIFIES",
-            "is_null_call": None if f.procedure else "YES" if f.strict else "NO",
+            "is_null_call": None if f.procedure else yes(f.strict),
             "schema_level_routine": "YES",
             "security_type": f.security.upper(),
         }
@@ -135,7 +121,7 @@ def info_parameters(view: View) -> Iterator[Row]:
     for function in view.catalog.functions(view.info.database_id):
         for number, argument in enumerate(function.arguments, 1):
             yield {
-                **_specific(view, function),
+                **specific_name(view, "specific", function),
                 **data_type_columns(view, argument),
                 "ordinal_position": number,
                 "parameter_mode": _MODES[argument.mode.replace("v", "i")],

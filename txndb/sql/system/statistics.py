@@ -9,7 +9,6 @@ from typing import Final
 from txndb.sql.binder.printing import SqlRestorer
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.inheritance import visible_columns
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
@@ -17,6 +16,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.core import OID, TEXT
+from txndb.sql.types.text.strings import quote_ident
 
 _LETTERS: Final = {"ndistinct": "d", "dependencies": "f", "mcv": "m"}
 
@@ -53,7 +53,7 @@ def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
         for one in table.statistics:
             if one.id == oid:
                 listed = ", ".join(deparse_element(e, pretty=True) for e in _listed(context, table, one))
-                name = ".".join(map(quote_identifier, (catalog.descriptors[table.schema_id].name, one.name)))
+                name = ".".join(map(quote_ident, (catalog.descriptors[table.schema_id].name, one.name)))
                 kinds = f" ({', '.join(one.kinds)})" if one.kinds else ""
                 source = qualified(catalog, table, context.info.search_path)
                 return f"CREATE STATISTICS {name}{kinds} ON {listed} FROM {source}" if whole else listed

@@ -12,11 +12,7 @@ from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID
 from txndb.sql.catalog.parameters import SETTINGS
-from txndb.sql.system.objects import (
-    index_definition,
-    indexes_of,
-    schema_name,
-)
+from txndb.sql.system.objects import index_definition, schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.search.words import CONFIGURATIONS
@@ -27,7 +23,6 @@ _DEFAULT_PARSER: Final = 3722
 
 
 def pg_tables(view: View) -> Iterator[Row]:
-    """Tables."""
     owner = role_name(view.catalog, ROOT_ROLE_ID)
     for relation in view.relations:
         if relation.kind == "r":
@@ -47,7 +42,6 @@ def pg_tables(view: View) -> Iterator[Row]:
 
 
 def pg_views(view: View) -> Iterator[Row]:
-    """Views."""
     owner = role_name(view.catalog, ROOT_ROLE_ID)
     for relation in view.relations:
         if relation.kind == "v":
@@ -62,7 +56,6 @@ def pg_views(view: View) -> Iterator[Row]:
 
 
 def pg_matviews(view: View) -> Iterator[Row]:
-    """Materialized views."""
     for table in view.catalog.tables(view.info.database_id):
         if table.query:
             yield {
@@ -76,10 +69,9 @@ def pg_matviews(view: View) -> Iterator[Row]:
 
 
 def pg_indexes(view: View) -> Iterator[Row]:
-    """Indexes with their definitions."""
     for table in view.catalog.tables(view.info.database_id):
         schema = schema_name(view, table.schema_id)
-        for index, _ in indexes_of(table):
+        for index in table.named_indexes:
             yield {
                 "schemaname": schema,
                 "tablename": table.name,
@@ -118,7 +110,7 @@ def pg_stat_user_tables(view: View) -> Iterator[Row]:
 def pg_stat_user_indexes(view: View) -> Iterator[Row]:
     """Indexes; nothing is counted."""
     for table in view.catalog.tables(view.info.database_id):
-        for index, _ in indexes_of(table):
+        for index in table.named_indexes:
             yield {
                 "relid": table.id,
                 "indexrelid": index.id,
@@ -128,6 +120,10 @@ def pg_stat_user_indexes(view: View) -> Iterator[Row]:
             }
 
 
+pg_stat_all_tables = pg_statio_user_tables = pg_statio_all_tables = pg_stat_user_tables
+pg_stat_all_indexes = pg_stat_user_indexes
+
+
 def pg_stat_database(view: View) -> Iterator[Row]:
     """Databases; nothing is counted."""
     for database in view.catalog.databases():
@@ -135,7 +131,6 @@ def pg_stat_database(view: View) -> Iterator[Row]:
 
 
 def pg_settings(view: View) -> Iterator[Row]:
-    """The session's parameters."""
     parameters = view.info.parameters
     if parameters is None:
         return

@@ -8,6 +8,7 @@ times are microseconds since 2000-01-01 00:00 UTC (the representation of TIMESTA
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from txndb.errors import InternalError
@@ -71,57 +72,25 @@ def _no_random_bytes(count: int) -> bytes:
     raise InternalError(f"this evaluation context has no source of randomness ({count} bytes asked)")
 
 
+@dataclass(slots=True, eq=False, kw_only=True)
 class EvalContext:
     """The session and transaction state that an expression can read. The executor sets the attributes."""
 
-    __slots__ = (
-        "clock_us",
-        "database",
-        "names",
-        "random",
-        "random_bytes",
-        "routines",
-        "schema",
-        "search_configuration",
-        "session",
-        "similarity_threshold",
-        "statement_time_us",
-        "styles",
-        "txn_time_us",
-        "user",
-        "zone",
-    )
-
-    def __init__(
-        self,
-        *,
-        zone: Zone = UTC,
-        txn_time_us: int | None = None,
-        statement_time_us: int | None = None,
-        clock_us: Callable[[], int] = _no_clock,
-        random: Callable[[], float] = _no_random,
-        random_bytes: Callable[[int], bytes] = _no_random_bytes,
-        names: Names | None = None,
-        user: str = "",
-        database: str = "",
-        schema: str = "public",
-        session: object = None,
-    ) -> None:
-        self.zone = zone
-        self.styles = USUAL_STYLES
-        self.search_configuration = "english"
-        self.similarity_threshold = 0.3
-        self.txn_time_us = txn_time_us
-        self.statement_time_us = statement_time_us
-        self.clock_us = clock_us
-        self.random = random
-        self.random_bytes = random_bytes
-        self.names = names
-        self.user = user
-        self.database = database
-        self.schema = schema
-        self.session = session
-        self.routines: RoutineCalls | None = None
+    zone: Zone = UTC
+    styles: Styles = USUAL_STYLES
+    search_configuration: str = "english"
+    similarity_threshold: float = 0.3
+    txn_time_us: int | None = None
+    statement_time_us: int | None = None
+    clock_us: Callable[[], int] = _no_clock
+    random: Callable[[], float] = _no_random
+    random_bytes: Callable[[int], bytes] = _no_random_bytes
+    names: Names | None = None
+    user: str = ""
+    database: str = ""
+    schema: str = "public"
+    session: object = None
+    routines: RoutineCalls | None = None
 
     def now_us(self) -> int:
         """The start of the transaction: what now() and 'now' give."""
