@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.sql.harness import Database, outcome, rows, run_async
+from tests.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.garbage import collect_garbage
@@ -313,5 +313,18 @@ def test_an_expression_index_neither_rewrites_rows_nor_trusts_its_function() -> 
         await session.execute("UPDATE t SET b = -b WHERE a % 3 = 0")
         await session.execute("DELETE FROM t WHERE a % 3 = 1")
         assert await _check_indexes(db) == 400
+
+    run_async(run())
+
+
+def test_errors_and_listings_name_the_schema_of_a_table() -> None:
+    async def run() -> None:
+        session = await Database().session()
+        await session.execute("CREATE SCHEMA s")
+        await session.execute("CREATE TABLE s.t (a int PRIMARY KEY CHECK (a > 0), b int REFERENCES s.t)")
+        for values in ("(NULL)", "(0)", "(1), (1)", "(1, 2)"):
+            error = await error_of(session, f"INSERT INTO s.t VALUES {values}")
+            assert (error.schema, error.table) == ("s", "t")
+        assert await rows(session, "SHOW TABLES") == [("s", "t", "table")]
 
     run_async(run())

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
-from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPES
+from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES
 
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
@@ -738,3 +738,9 @@ def encode_descriptor(descriptor: Descriptor) -> bytes:
 
 def decode_descriptor(data: bytes) -> Descriptor:
     return _decoder.decode(data)
+
+
+def table_fields(table: TableDesc) -> dict[str, Any]:
+    """Return the fields of an error that name a table and its schema, as the running statement knows them."""
+    schemas = (descriptors.get(table.schema_id) for descriptors in USER_TYPE_OWNERS.get())
+    return {"schema": next((one.name for one in schemas if one is not None), ""), "table": table.name}

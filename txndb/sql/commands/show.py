@@ -90,7 +90,7 @@ def object_rows(catalog: Catalog, info: SessionInfo, node: ast.ShowObjects) -> l
     match node.kind:
         case "TABLES":
             tables = sorted(catalog.tables(info.database_id), key=lambda t: t.name)
-            return [("public", t.name, "table") for t in tables]
+            return [(catalog.descriptors[t.schema_id].name, t.name, "table") for t in tables]
         case "DATABASES":
             return [(d.name,) for d in sorted(catalog.databases(), key=lambda d: d.name)]
         case "SCHEMAS":

@@ -21,7 +21,7 @@ from txndb.errors import LimitError, RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
 from txndb.sql.catalog.store import garbage_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import (
@@ -191,8 +191,7 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
         "23505",
         f'could not create unique index "{index.name}"',
         detail=f"Key ({names})=({', '.join(values)}) is duplicated.",
-        schema="public",
-        table=codec.table.name,
+        **table_fields(codec.table),
         constraint=index.name,
     ).restrict_detail_to(codec.table, index.columns)
 
@@ -328,7 +327,7 @@ def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> N
 def contains_nulls(table: TableDesc, column: ColumnDesc) -> SqlError:
     """Return the error for existing rows that violate NOT NULL."""
     message = f'column "{column.name}" of relation "{table.name}" contains null values'
-    return sql_error("23502", message, schema="public", table=table.name, column=column.name)
+    return sql_error("23502", message, **table_fields(table), column=column.name)
 
 
 async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:

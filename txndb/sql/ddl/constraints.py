@@ -7,7 +7,14 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.dependencies import Address, Part
-from txndb.sql.catalog.descriptors import CheckDesc, ForeignKeyDesc, IndexDesc, TableDesc, is_rowid
+from txndb.sql.catalog.descriptors import (
+    CheckDesc,
+    ForeignKeyDesc,
+    IndexDesc,
+    TableDesc,
+    is_rowid,
+    table_fields,
+)
 from txndb.sql.ddl.backfill import backfill_index, each_row, rewrite_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
@@ -171,8 +178,7 @@ def violated(table: TableDesc, check: CheckDesc) -> Exception:
     return sql_error(
         "23514",
         f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
-        schema="public",
-        table=table.name,
+        **table_fields(table),
         constraint=check.name,
     )
 

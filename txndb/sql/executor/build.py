@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -44,6 +44,7 @@ from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import TableCodec, table_codec
+from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
 from txndb.sql.types import group_key, sort_key
@@ -166,9 +167,8 @@ class Builder:
         before = self._locking
         members = dict(zip(node.table_ids, map(self.build, node.members), strict=True))
         self._locking = min(self._locking, before + 1)  # they are one relation
-        return Append(
-            members, node.pruning, row_tuple(self.gen(), node.pruning.values if node.pruning else ())
-        )
+        pruning = cast(Pruning | None, node.pruning)
+        return Append(members, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
         return VirtualScan(node.table)

@@ -39,7 +39,7 @@ class StatementState:
 
     __slots__ = ("block", "rows", "triggers", "usage", "watchers")
 
-    block: Any
+    block: object
     """The session's transaction, in which called functions run their statements."""
 
     def __init__(self) -> None:

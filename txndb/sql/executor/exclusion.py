@@ -13,6 +13,7 @@ from typing import Any, cast
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, sql_error
 from txndb.sql import functions as builtin
+from txndb.sql.catalog.descriptors import table_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
@@ -107,7 +108,7 @@ class Exclusion:
             "23P01",
             f'conflicting key value violates exclusion constraint "{index.name}"',
             detail=f"Key ({names})=({new}) conflicts with existing key ({names})=({old}).",
-            table=table.name,
+            **table_fields(table),
             constraint=index.name,
         ).restrict_detail_to(table, index.columns)
 

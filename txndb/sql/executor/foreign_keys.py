@@ -23,7 +23,7 @@ from txndb.errors import InternalError, SqlError, sql_error
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import session_of
@@ -153,8 +153,7 @@ class Reference:
             "23503",
             f'insert or update on table "{table.name}" violates foreign key constraint "{self.desc.name}"',
             detail=detail,
-            schema="public",
-            table=table.name,
+            **table_fields(table),
             constraint=self.desc.name,
         )
 
@@ -173,8 +172,7 @@ class Reference:
             f'update or delete on table "{parent}" violates foreign key constraint "{self.desc.name}" '
             f'on table "{child}"',
             detail=f'Key ({names})=({values}) is still referenced from table "{child}".',
-            schema="public",
-            table=child,
+            **table_fields(self.child.table),
             constraint=self.desc.name,
         ).restrict_detail_to(self.parent.table, self.desc.referenced)
 

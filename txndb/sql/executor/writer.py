@@ -22,7 +22,7 @@ from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Batch, Codegen, Row, batch_assign
 from txndb.sql.executor.context import ExecContext, RowChanges
@@ -115,8 +115,7 @@ class Constraints:
                     "23514",
                     f'new row for relation "{table}" violates {what}',
                     detail=self._failing(bad[0]),
-                    schema="public",
-                    table=table,
+                    **table_fields(self.codec.table),
                     constraint=name,
                 ).restrict_detail_to(self.codec.table, self._visible_positions())
 
@@ -126,8 +125,7 @@ class Constraints:
             "23502",
             f'null value in column "{name}" of relation "{table}" violates not-null constraint',
             detail=self._failing(row),
-            schema="public",
-            table=table,
+            **table_fields(self.codec.table),
             column=name,
         ).restrict_detail_to(self.codec.table, self._visible_positions())
 
@@ -158,8 +156,7 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
         "23505",
         f'duplicate key value violates unique constraint "{index.name}"',
         detail=f"Key ({names})=({values}) already exists.",
-        schema="public",
-        table=table.name,
+        **table_fields(table),
         constraint=index.name,
     ).restrict_detail_to(table, index.columns)
 

@@ -114,7 +114,7 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
     table: TableDesc
     members: tuple[Physical, ...]
     table_ids: tuple[int, ...]
-    pruning: Any = None
+    pruning: object = None
 
     def inputs(self) -> tuple[Physical, ...]:
         return self.members
@@ -399,7 +399,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     may_write: bool = False
     has_effects: bool = False
     relations: tuple[int, ...] = ()
-    procedure: Any = None
+    procedure: object = None
     """The procedure of a CALL (`calls.RoutineCall`). The root computes its arguments."""
     changes_read: int = 0
     """How many of the first `changes` the statement itself reads."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
@@ -34,6 +34,7 @@ from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatem
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
+from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import TRIGGER, VOID
 
@@ -67,7 +68,7 @@ class Routines:
         """Run a statement, or a part of one, that may call functions. `relations`: see `RunningStatement`."""
         call_stack, transactions = self.call_stack, self._session.transactions
         outer = call_stack.block if call_stack.running else None  # a cursor WITH HOLD has another
-        block = call_stack.block = self._context.info.running = x.work.block
+        block = call_stack.block = self._context.info.running = cast(Block, x.work.block)
         alone = transactions.current is None and block.txn is not None
         if alone:  # to its functions a statement's own transaction is one like any other
             transactions.current = block
@@ -193,7 +194,7 @@ class Routines:
     def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any:
         """CALL, whose plan gives the arguments; the row of the outputs."""
         _, (arguments,) = self.call_stack.run(found, params)
-        return self.call(found.plan.procedure, arguments, may_commit=may_commit)
+        return self.call(cast(RoutineCall, found.plan.procedure), arguments, may_commit=may_commit)
 
     def do(self, node: Do, *, may_commit: bool) -> None:
         """DO."""

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.binder.inheritance import partition_condition
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
     children_of,
@@ -109,7 +109,7 @@ async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
     async def look(rows: list[Row]) -> None:
         if len(await c.x.call(within, rows)) < len(rows):
             message = f'partition constraint of relation "{table.name}" is violated by some row'
-            raise sql_error("23514", message, table=table.name)
+            raise sql_error("23514", message, **table_fields(table))
 
     await each_row(c, TableCodec(table), look)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import TableDesc, table_fields
 from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_condition, row_tuple
@@ -90,7 +90,9 @@ class TupleRouter:
         if not self._in_bounds(row, x.params, x.env):
             name = self.table.name
             raise sql_error(
-                "23514", f'new row for relation "{name}" violates partition constraint', table=name
+                "23514",
+                f'new row for relation "{name}" violates partition constraint',
+                **table_fields(self.table),
             )
         while at in levels:
             level, key = levels[at], self._keys[at](row, x.params, x.env)
@@ -122,5 +124,8 @@ def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
     )
     detail = f"Partition key of the failing row contains ({names}) = ({values})."
     return sql_error(
-        "23514", f'no partition of relation "{table.name}" found for row', detail=detail, table=table.name
+        "23514",
+        f'no partition of relation "{table.name}" found for row',
+        detail=detail,
+        **table_fields(table),
     ).restrict_detail_to(table, [column.position for column in table.columns if not column.hidden])
