@@ -25,14 +25,11 @@ VALUE = "value"
 
 def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
     """Return the domain of that name, if it names one."""
-    parts, position = name.parts, name.pos
     if name.oid:
         stored = st.catalog.type_by_oid(name.oid)
         return stored if stored is not None and stored.base_oid else None
-    for schema in st.type_schemas(parts, position):
-        found = st.catalog.schema(schema, st.info.database_id)
-        stored = st.catalog.type(st.info.database_id, parts[-1], found.id) if found is not None else None
-        if stored is not None:
+    for schema in st.catalog.schemas_named(st.info.database_id, st.type_schemas(name.parts, name.pos)):
+        if stored := st.catalog.type(st.info.database_id, name.name, schema.id):
             return stored if stored.base_oid else None
     return None
 

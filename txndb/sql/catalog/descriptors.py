@@ -342,14 +342,19 @@ def holds_index_expression(column: ColumnDesc) -> bool:
     return column.hidden and column.generated is not None and column.generated is not ALWAYS_NULL
 
 
-class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
-    """A table with its indexes and constraints. `columns` are the live ones, by ascending position."""
+class _InSchema(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The fields with which the descriptor of every object in a schema begins."""
 
-    KIND: ClassVar[ObjectKind] = ObjectKind("table", "pg_class", "arwdDxt")
     id: int
     database_id: int
     schema_id: int
     name: str
+
+
+class TableDesc(_InSchema, frozen=True, tag="table"):
+    """A table with its indexes and constraints. `columns` are the live ones, by ascending position."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("table", "pg_class", "arwdDxt")
     columns: tuple[ColumnDesc, ...]
     next_position: int
     primary: IndexDesc
@@ -442,14 +447,10 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
         raise KeyError(position)
 
 
-class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequence"):
+class SequenceDesc(_InSchema, frozen=True, tag="sequence"):
     """A sequence; its value lives under its own key, outside transactions (as PostgreSQL's)."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("sequence", "pg_class", "rwU")
-    id: int
-    database_id: int
-    schema_id: int
-    name: str
     type_oid: int = 20
     start: int = 1
     increment: int = 1
@@ -473,12 +474,8 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
         return 1 if self.increment > 0 else -(2**63)
 
 
-class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
+class ViewDesc(_InSchema, frozen=True, tag="view"):
     KIND: ClassVar[ObjectKind] = TableDesc.KIND
-    id: int
-    database_id: int
-    schema_id: int
-    name: str
     columns: tuple[ColumnDesc, ...]
     query: Definition
     search_path: tuple[str, ...]
@@ -496,14 +493,10 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
         return dict(self.options).get(option) in ("true", "on")
 
 
-class ExtensionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="extension"):
+class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
     """An installed extension. Its members are built in (`functions.extensions`), and are named in its schema."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("extension", "pg_extension")
-    id: int
-    database_id: int
-    schema_id: int
-    name: str
     version: str
     comment: str = ""
     owner_id: int = ROOT_ROLE_ID
@@ -617,14 +610,10 @@ class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
 
 
-class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
+class TypeDesc(_InSchema, frozen=True, tag="type"):
     """An enumerated type, its labels in order; a domain, which has `base_oid`; or a composite type."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("type", "pg_type", "U", "U")
-    id: int
-    database_id: int
-    schema_id: int
-    name: str
     labels: tuple[EnumLabel, ...] = ()
     comment: str = ""
     base_oid: int = 0
@@ -677,14 +666,10 @@ class AggregateDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     extra: bool = False
 
 
-class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="function"):
+class FunctionDesc(_InSchema, frozen=True, tag="function"):
     """A function or procedure, identified by its schema, name and input types."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("function", "pg_proc", "X", "X")
-    id: int
-    database_id: int
-    schema_id: int
-    name: str
     arguments: tuple[ArgumentDesc, ...]
     result: ArgumentDesc
     returns_set: bool = False

@@ -11,14 +11,7 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.types.core import (
-    ROW_TYPES,
-    USER_TYPES,
-    SqlType,
-    format_type,
-    type_by_oid,
-    type_owner,
-)
+from txndb.sql.types.core import ROW_TYPES, USER_TYPES, SqlType, format_type, type_by_oid, type_owner
 
 Fields = tuple[tuple[str, SqlType], ...]
 
@@ -74,9 +67,8 @@ def use_type(catalog: Catalog, oid: int) -> None:
 
 def find_row_type(catalog: Catalog, info: SessionInfo, parts: Sequence[str]) -> SqlType | None:
     """The row type of the table or view of that name."""
-    for name in schemas_for(info, parts):
-        schema = catalog.schema(name, info.database_id)
-        found = catalog.relation(info.database_id, parts[-1], schema.id) if schema is not None else None
+    for schema in catalog.schemas_named(info.database_id, schemas_for(info, parts)):
+        found = catalog.relation(info.database_id, parts[-1], schema.id)
         if isinstance(found, TableDesc | ViewDesc):
             return row_type_of(found)
     return None

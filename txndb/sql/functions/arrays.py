@@ -214,10 +214,6 @@ def slicer(pattern: Pattern) -> Callable[..., list[Any]]:
     return part
 
 
-def _subscript_error(message: str) -> Exception:
-    return sql_error("2202E", message)
-
-
 def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
     """Pad a one-dimensional array with NULLs to cover `low` to `high`. Also return its new lower bound."""
     first = lower_bounds(value)[0]
@@ -238,13 +234,13 @@ def set_element(value: list[Any] | None, item: Any, *subscripts: int | None) -> 
             item = [item]
         return with_bounds(item, wanted)
     if len(wanted) != depth(value):
-        raise _subscript_error("wrong number of array subscripts")
+        raise sql_error("2202E", "wrong number of array subscripts")
     if len(wanted) == 1:
         made, first = _extended(value, wanted[0], wanted[0])
         made[wanted[0] - first] = item
         return with_bounds(made, (first,))
-    if element(value, *wanted) is None and not _within(value, wanted):
-        raise _subscript_error("array subscript out of range")
+    if not _within(value, wanted):
+        raise sql_error("2202E", "array subscript out of range")
     lower = lower_bounds(value)
     return with_bounds(
         _replaced(value, [at - low for at, low in zip(wanted, lower, strict=True)], item), lower
@@ -276,25 +272,25 @@ def slice_setter(pattern: Pattern) -> Callable[..., list[Any] | None]:
         wanted = _slice_bounds(pattern, numbers, _own_bounds(value or []))
         bounds = [(low, high) for low, high in wanted if low is not None and high is not None]
         if len(bounds) < len(wanted):
-            raise _subscript_error("array slice subscript must provide both boundaries")
+            raise sql_error("2202E", "array slice subscript must provide both boundaries")
         if any(low > high + 1 for low, high in bounds):
-            raise _subscript_error("upper bound cannot be less than lower bound")
+            raise sql_error("2202E", "upper bound cannot be less than lower bound")
         flat = elements(items)
         if len(flat) < math.prod(high - low + 1 for low, high in bounds):
-            raise _subscript_error("source array too small")
+            raise sql_error("2202E", "source array too small")
         if not value:
             return with_bounds(
                 _shaped(iter(flat), [high - low + 1 for low, high in bounds]), [b[0] for b in bounds]
             )
         if len(bounds) != depth(value):
-            raise _subscript_error("wrong number of array subscripts")
+            raise sql_error("2202E", "wrong number of array subscripts")
         if len(bounds) == 1:
             ((low, high),) = bounds
             made, first = _extended(value, low, high)
             made[low - first : high - first + 1] = flat[: high - low + 1]
             return with_bounds(made, (first,))
         if not _within(value, [b[0] for b in bounds]) or not _within(value, [b[1] for b in bounds]):
-            raise _subscript_error("array subscript out of range")
+            raise sql_error("2202E", "array subscript out of range")
         lower = lower_bounds(value)
         ranges = [
             range(low - first, high - first + 1) for (low, high), first in zip(bounds, lower, strict=True)

@@ -180,9 +180,8 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
     known = tuple(oid for oid in oids if oid != UNKNOWN.oid)
     exact = known * len(oids) if len(known) == 1 else oids  # An untyped operand first takes the other's type.
     try:
-        if (
-            name == "%" and len(oids) == 2 and not known
-        ):  # A remainder must not be taken for pg_trgm's operator.
+        # A remainder must not be taken for pg_trgm's operator.
+        if name == "%" and len(oids) == 2 and not known:
             raise AmbiguousError
         found = next((one for one in candidates if one.args == exact), None) or choose(candidates, oids)
     except AmbiguousError:

@@ -76,9 +76,7 @@ def choose(candidates: Sequence[C], actual: tuple[int, ...]) -> C | None:
 
 
 def _accepts(declared: tuple[int, ...], actual: tuple[int, ...]) -> bool:
-    if len(declared) != len(actual):
-        return False
-    if not all(can_coerce(a, d) for a, d in zip(actual, declared, strict=True)):
+    if len(declared) != len(actual) or not all(map(can_coerce, actual, declared)):
         return False
     return not any(d in POLYMORPHIC for d in declared) or _consistent(declared, actual)
 
@@ -139,12 +137,8 @@ def _by_category(candidates: list[C], actual: tuple[int, ...]) -> list[C]:
         else:
             return candidates
         preferred = any(t.preferred and t.category == category for t in targets)
-        narrowed = []
-        for c in kept:
-            target = type_by_oid(c.args[at])
-            if target.category == category and (target.preferred or not preferred):
-                narrowed.append(c)
-        kept = narrowed
+        fitting = {t.oid for t in targets if t.category == category and (t.preferred or not preferred)}
+        kept = [c for c in kept if c.args[at] in fitting]
     return kept or candidates
 
 
@@ -158,13 +152,11 @@ def _by_known_type(candidates: list[C], actual: tuple[int, ...]) -> list[C]:
 
 def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> SqlType | None:
     """The element type that polymorphic arguments stand for; None when the candidate has none."""
+    if POLYMORPHIC.isdisjoint(declared):
+        return None
     element: SqlType | None = None
-    polymorphic = False
     for want, have in zip(declared, actual, strict=True):
-        if want not in POLYMORPHIC:
-            continue
-        polymorphic = True
-        if have.oid == UNKNOWN_OID:
+        if want not in POLYMORPHIC or have.oid == UNKNOWN_OID:
             continue
         found = element_of(have) if want in _ARRAYS else have.base
         if found is None:
@@ -173,8 +165,6 @@ def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> Sq
             element = found.base
         elif want in _COMPATIBLE:
             element = type_by_oid(_common(element.oid, found.oid) or element.oid)
-    if not polymorphic:
-        return None
     if element is None:
         if any(want in _COMPATIBLE for want in declared):
             return TEXT
@@ -216,5 +206,4 @@ def common_type(types: Sequence[SqlType], what: str) -> SqlType:
     for candidate in known:
         if find_cast(candidate.base, found.base, "implicit") is None:
             raise sql_error("42846", f"{what} could not convert type {candidate.base} to {found.base}")
-    same = all(t.oid != found.oid or t.typmod == found.typmod for t in known)
-    return found if same and all(t.oid == found.oid for t in known) else found.base
+    return found if all((t.oid, t.typmod) == (found.oid, found.typmod) for t in known) else found.base

@@ -106,7 +106,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("substring", (TEXT, INT4), TEXT, strings.substring_from, aliases=("substr",)),
     Function("substring", (TEXT, INT4, INT4), TEXT, strings.substring, aliases=("substr",)),
     Function("position", (TEXT, TEXT), INT4, strings.strpos, aliases=("strpos",)),
-    Function("overlay", (TEXT, TEXT, INT4), TEXT, strings.overlay_whole),
+    Function("overlay", (TEXT, TEXT, INT4), TEXT, strings.overlay),
     Function("overlay", (TEXT, TEXT, INT4, INT4), TEXT, strings.overlay),
     Function("replace", (TEXT, TEXT, TEXT), TEXT, strings.replace),
     Function("translate", (TEXT, TEXT, TEXT), TEXT, strings.translate),

@@ -165,9 +165,7 @@ def date_add(days: int, count: int) -> int:
 
 
 def date_sub(days: int, count: int) -> int:
-    if calendar.is_infinite_date(days):
-        return days
-    return calendar.checked_date(days - count)
+    return date_add(days, -count)
 
 
 def date_diff(a: int, b: int) -> int:

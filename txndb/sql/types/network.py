@@ -206,27 +206,22 @@ def merge(a: str, b: str) -> str:
     return _text(_masked(one, mask), mask, cidr=True)
 
 
-def _within(a: str, b: str, *, strict: bool) -> bool:
-    """Whether a lies in the network of b."""
+def within_or_equal(a: str, b: str) -> bool:
+    """a <<= b: whether a lies in the network of b."""
     (inner, inner_mask), (outer, outer_mask) = parts(a), parts(b)
-    if inner.version != outer.version or inner_mask < outer_mask + strict:
+    if inner.version != outer.version or inner_mask < outer_mask:
         return False
     return _masked(inner, outer_mask) == _masked(outer, outer_mask)
 
 
 def within(a: str, b: str) -> bool:
     """a << b."""
-    return _within(a, b, strict=True)
-
-
-def within_or_equal(a: str, b: str) -> bool:
-    """a <<= b."""
-    return _within(a, b, strict=False)
+    return within_or_equal(a, b) and mask_length(a) > mask_length(b)
 
 
 def overlaps(a: str, b: str) -> bool:
     """a && b."""
-    return _within(a, b, strict=False) or _within(b, a, strict=False)
+    return within_or_equal(a, b) or within_or_equal(b, a)
 
 
 def _moved(address: IpAddress, number: int, mask: int) -> str:

@@ -54,15 +54,7 @@ _INTEGER: Final = re.compile(r"\s*+([+-]?)(?=[0-9])0*+([0-9]*+)\s*+\Z", re.ASCII
 _FLOAT: Final = re.compile(
     r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
 )
-_FLOAT_SPECIAL: Final = {
-    **dict.fromkeys(("nan", "+nan", "-nan"), float("nan")),
-    "inf": float("inf"),
-    "+inf": float("inf"),
-    "infinity": float("inf"),
-    "+infinity": float("inf"),
-    "-inf": float("-inf"),
-    "-infinity": float("-inf"),
-}
+_FLOAT_SPECIAL: Final = re.compile(r"[+-]?(nan|inf|infinity)")
 _FLOAT4_MAX: Final = 3.4028235677973366e38
 _FLOAT4_TINY: Final = 7.006492321624086e-46
 _UUID: Final = re.compile(
@@ -70,14 +62,7 @@ _UUID: Final = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 _BOOL_TEXTS: Final = {"t": True, "f": False, "true": True, "false": False}
-_BOOL_WORDS: Final = (
-    ("true", True),
-    ("false", False),
-    ("yes", True),
-    ("no", False),
-    ("on", True),
-    ("off", False),
-)
+_BOOL_WORDS: Final = {"true": True, "false": False, "yes": True, "no": False, "on": True, "off": False}
 
 
 def invalid_syntax(type_name: str, text: str) -> NoReturn:
@@ -113,19 +98,23 @@ def parse_bool(text: str, ctx: EvalContext) -> bool:
     if word in ("1", "0"):
         return word == "1"
     if word and word != "o":
-        for name, value in _BOOL_WORDS:
+        for name, value in _BOOL_WORDS.items():
             if name.startswith(word):
                 return value
     invalid_syntax("boolean", text)
 
 
+def _special_float(type_name: str, text: str) -> float:
+    word = text.strip(BLANKS).lower()
+    if not _FLOAT_SPECIAL.fullmatch(word):
+        invalid_syntax(type_name, text)
+    return float("nan" if "nan" in word else word)  # NaN has no sign
+
+
 def parse_float(text: str, ctx: EvalContext) -> float:
     """FLOAT8; 22003 where the value over- or underflows."""
     if _FLOAT.match(text) is None:
-        special = _FLOAT_SPECIAL.get(text.strip(BLANKS).lower())
-        if special is None:
-            invalid_syntax("double precision", text)
-        return special
+        return _special_float("double precision", text)
     value = float(text)
     if value in (float("inf"), float("-inf")) or (value == 0 and _has_nonzero_digit(text)):
         raise sql_error("22003", f'"{text.strip()}" is out of range for type double precision')
@@ -139,10 +128,7 @@ def _has_nonzero_digit(text: str) -> bool:
 def parse_float4(text: str, ctx: EvalContext) -> float:
     """FLOAT4, rounded to single precision."""
     if _FLOAT.match(text) is None:
-        special = _FLOAT_SPECIAL.get(text.strip(BLANKS).lower())
-        if special is None:
-            invalid_syntax("real", text)
-        return special
+        return _special_float("real", text)
     value = float(text)
     if abs(value) >= _FLOAT4_MAX or (abs(value) <= _FLOAT4_TINY and _has_nonzero_digit(text)):
         raise sql_error("22003", f'"{text.strip()}" is out of range for type real')

@@ -79,10 +79,7 @@ def _enum_parser(oid: int) -> Parser:
 
 
 def _array_parser(array: SqlType) -> Parser:
-    element = find_type(array.element)
-    if element is None:
-        raise sql_error("42704", f"type with OID {array.element} does not exist")
-    parse_element = text_parser(element)
+    parse_element = text_parser(type_by_oid(array.element))
     if array.is_vector:
         return lambda text, ctx: parse_vector(text, lambda item: parse_element(item, ctx))
     return lambda text, ctx: parse_array(text, lambda item: parse_element(item, ctx))

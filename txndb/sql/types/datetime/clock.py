@@ -91,11 +91,6 @@ def decode_timetz(data: bytes) -> int:
     return timetz_of(_in_day(time_us), west)
 
 
-def round_time(time_us: int, precision: int) -> int:
-    """A TIME at TIME(p)'s precision."""
-    return calendar.round_timestamp(time_us, precision)
-
-
 def round_timetz(value: int, precision: int) -> int:
     time_us, west = timetz_parts(value)
     return timetz_of(calendar.round_timestamp(time_us, precision), west)
@@ -190,7 +185,7 @@ def current_time(ctx: EvalContext, precision: int = 6) -> int | None:
 
 def local_time(ctx: EvalContext, precision: int = 6) -> int | None:
     value = of_timestamptz(ctx, ctx.now_us())
-    return None if value is None else round_time(value, precision)
+    return None if value is None else calendar.round_timestamp(value, precision)
 
 
 def make_time(hour: int, minute: int, second: float) -> int:

@@ -69,9 +69,7 @@ _FIXED_STEPS: Final = {
 }
 _YEAR_STEPS: Final = {"decade": 10, "century": 100, "millennium": 1000}
 _ZONE_FIELDS: Final = frozenset(("timezone", "timezone_hour", "timezone_minute"))
-_EXTRACTED: Final = frozenset(
-    ("epoch", "dow", "isodow", "doy", "isoyear", "julian", "timezone", "timezone_hour", "timezone_minute")
-)
+_EXTRACTED: Final = _ZONE_FIELDS | {"epoch", "dow", "isodow", "doy", "isoyear", "julian"}
 
 
 def date_trunc(field: str, stamp_us: int, type_name: str = _STAMP) -> int:
@@ -94,20 +92,15 @@ def date_trunc(field: str, stamp_us: int, type_name: str = _STAMP) -> int:
     if unit == "quarter":
         month = (month - 1) // 3 * 3 + 1
     elif unit != "month":
-        month, year = 1, _truncated_year(unit, year)
+        step, first = (
+            _YEAR_STEPS.get(unit, 1),
+            unit in ("century", "millennium"),
+        )  # these begin with the year 1
+        month, year = 1, (year - first) // step * step + first
     return calendar.checked(calendar.days_of(year, month, 1) * DAY_US)
 
 
 _TRUNCATED: Final = frozenset(("week", "month", "quarter", "year", "decade", "century", "millennium"))
-
-
-def _truncated_year(unit: str, year: int) -> int:
-    if unit == "year":
-        return year
-    step = _YEAR_STEPS[unit]
-    if unit == "decade":
-        return year // step * step
-    return (year - 1) // step * step + 1
 
 
 def date_trunc_tz(ctx: EvalContext, field: str, stamp_us: int) -> int:
@@ -134,24 +127,16 @@ def date_trunc_interval(field: str, span: Interval) -> Interval:
     unit = _unit(field)
     months, days, micros = span.months, span.days, span.microseconds
     if unit in _FIXED_STEPS:
-        if unit == "day":
-            return Interval(months, days, 0)
-        step = _FIXED_STEPS[unit]
-        return Interval(months, days, _toward_zero(micros, step))
+        return Interval(months, days, 0 if unit == "day" else interval.truncated(micros, _FIXED_STEPS[unit]))
     sizes = {"month": 1, "quarter": 3, "year": 12, "decade": 120, "century": 1200, "millennium": 12_000}
     if unit in sizes:
-        return Interval(_toward_zero(months, sizes[unit]), 0, 0)
+        return Interval(interval.truncated(months, sizes[unit]), 0, 0)
     if unit == "week":
         detail = "Months usually have fractional weeks."
         raise sql_error("0A000", f'unit "{field.lower()}" not supported for type interval', detail=detail)
     if unit in _ZONE_FIELDS:
         _unsupported(field, "interval")
     _unrecognized(field, "interval")
-
-
-def _toward_zero(value: int, step: int) -> int:
-    cut = abs(value) // step * step
-    return cut if value >= 0 else -cut
 
 
 # --- extract
@@ -188,19 +173,6 @@ def _without_zero(year: int) -> int:
     return year if year > 0 else year - 1
 
 
-def _clock_field(unit: str, fields: Fields) -> Decimal | None:
-    micros = fields.second * SECOND_US + fields.micro
-    if unit == "hour":
-        return Decimal(fields.hour)
-    if unit == "minute":
-        return Decimal(fields.minute)
-    if unit == "second":
-        return _fraction(micros, 6)
-    if unit == "milliseconds":
-        return _fraction(micros, 3)
-    return Decimal(micros) if unit == "microseconds" else None
-
-
 def _extract(field: str, local_us: int, type_name: str, epoch_us: int) -> Decimal | None:
     """A field of a wall-clock time; `epoch_us` is what 'epoch' counts."""
     unit = _unit(field)
@@ -216,10 +188,10 @@ def _extract(field: str, local_us: int, type_name: str, epoch_us: int) -> Decima
     of_calendar = _CALENDAR_FIELDS.get(unit)
     if of_calendar is not None:
         return Decimal(of_calendar(fields))
-    found = _clock_field(unit, fields)
+    found = clock.extract(unit, local_us % DAY_US)
     if found is not None:
         return found
-    if unit in ("timezone", "timezone_hour", "timezone_minute"):
+    if unit in _ZONE_FIELDS:
         _unsupported(field, type_name)
     _unrecognized(field, type_name)
 
@@ -230,12 +202,8 @@ def extract_timestamp(field: str, stamp_us: int) -> Decimal | None:
 
 def extract_timestamptz(ctx: EvalContext, field: str, stamp_us: int) -> Decimal | None:
     unit = _unit(field)
-    if unit in ("timezone", "timezone_hour", "timezone_minute") and not calendar.is_infinite(stamp_us):
-        offset = ctx.zone.offset_at(stamp_us)
-        sign = 1 if offset >= 0 else -1
-        if unit == "timezone":
-            return Decimal(offset)
-        return Decimal(sign * (abs(offset) // 3600 if unit == "timezone_hour" else abs(offset) // 60 % 60))
+    if unit in _ZONE_FIELDS and not calendar.is_infinite(stamp_us):
+        return clock.extract_tz(unit, clock.timetz_of(0, -ctx.zone.offset_at(stamp_us)))
     return _extract(field, calendar.to_zone(stamp_us, ctx.zone), _STAMPTZ, stamp_us)
 
 

@@ -15,7 +15,7 @@ from typing import Final, NoReturn
 from txndb.encoding.values import Interval as Interval
 from txndb.errors import sql_error
 from txndb.sql.types.datetime import calendar
-from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US, Fields
+from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone
 
@@ -114,8 +114,6 @@ def fields_of(typmod: int) -> str:
 def _default_unit(typmod: int) -> str:
     """Return the unit of a bare number: the typmod's smallest field, or seconds without a typmod."""
     mask = _FULL_RANGE if typmod < 0 else typmod >> 16 & _FULL_RANGE
-    if mask == _FULL_RANGE:
-        return "second"
     return next((name for name, bit in _FIELD_BITS if mask & 1 << bit), "second")
 
 
@@ -173,10 +171,8 @@ def parse_interval(text: str, typmod: int = -1) -> Interval:
         parts = _parse_iso(body) if body[:1] in ("P", "p") else _parse_words(body, typmod)
     except (KeyError, ValueError):
         raise sql_error("22007", f'invalid input syntax for type interval: "{text}"') from None
-    for part in (parts.months, parts.days):
-        if not _INT32_MIN <= part <= _INT32_MAX:
-            raise sql_error("22015", f'interval field value out of range: "{text}"')
-    if not _INT64_MIN <= parts.microseconds <= _INT64_MAX:
+    fits = _INT32_MIN <= parts.months <= _INT32_MAX and _INT32_MIN <= parts.days <= _INT32_MAX
+    if not (fits and _INT64_MIN <= parts.microseconds <= _INT64_MAX):
         raise sql_error("22015", f'interval field value out of range: "{text}"')
     return apply_interval_typmod(Interval(parts.months, parts.days, parts.microseconds), typmod)
 
@@ -196,11 +192,13 @@ def _parse_words(text: str, typmod: int) -> _Sum:
         any_field = True
         if kind == "word":
             word = token.lower()
-            if word == "ago" and not pending:
+            if pending:
+                _add_single(parts, pending, word)
+            elif word == "ago":
                 ago = True
             else:
-                _add_single(parts, pending, word) if pending else _unit_without_number(word)
-                pending = ""
+                raise KeyError(word)
+            pending = ""
             continue
         if pending:
             # "3 4:05:06": a number right before a time counts days.
@@ -223,10 +221,6 @@ def _add_single(parts: _Sum, number: str, unit: str) -> None:
     fraction = unit in _UNITS and _UNITS[unit] == _UNITS["s"] and number.partition(".")[2].strip("0")
     parts.claim(*(("s", "ms", "us") if fraction else (unit,)))
     parts.add(number, unit)
-
-
-def _unit_without_number(word: str) -> NoReturn:
-    raise KeyError(word)
 
 
 def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> None:
@@ -282,27 +276,21 @@ def apply_interval_typmod(value: Interval, typmod: int) -> Interval:
     if mask != _FULL_RANGE:
         smallest = _default_unit(typmod)
         if smallest == "year":
-            months = _truncated(months, YEAR_MONTHS)
+            months = truncated(months, YEAR_MONTHS)
         if smallest in ("year", "month"):
             days = 0
         if smallest in ("year", "month", "day"):
             micros = 0
         elif smallest in ("hour", "minute"):
-            micros = _truncated(micros, HOUR_US if smallest == "hour" else MINUTE_US)
+            micros = truncated(micros, HOUR_US if smallest == "hour" else MINUTE_US)
     if precision < 6:
         micros = calendar.round_timestamp(micros, precision)
     return Interval(months, days, micros)
 
 
-def _truncated(value: int, step: int) -> int:
-    whole = abs(value) // step * step
-    return whole if value >= 0 else -whole
-
-
 def format_interval(value: Interval) -> str:
     """IntervalStyle postgres: '1 year 2 mons 3 days 04:05:06.7'."""
-    sign = 1 if value.months >= 0 else -1
-    years, months = sign * (abs(value.months) // 12), sign * (abs(value.months) % 12)
+    years, months = split(value.months, YEAR_MONTHS)
     parts: list[str] = []
     negative_before = False
     for count, unit in ((years, "year"), (months, "mon"), (value.days, "day")):
@@ -313,9 +301,7 @@ def format_interval(value: Interval) -> str:
     if value.microseconds or not parts:
         negative = value.microseconds < 0
         plus = "-" if negative else ("+" if negative_before else "")
-        seconds, micro = divmod(abs(value.microseconds), SECOND_US)
-        text = f"{plus}{seconds // 3600:02d}:{seconds // 60 % 60:02d}:{seconds % 60:02d}"
-        parts.append(f"{text}.{micro:06d}".rstrip("0") if micro else text)
+        parts.append(plus + calendar.format_time(abs(value.microseconds)))
     return " ".join(parts)
 
 
@@ -329,6 +315,11 @@ def subtract(a: Interval, b: Interval) -> Interval:
 
 def negate(value: Interval) -> Interval:
     return make(-value.months, -value.days, -value.microseconds)
+
+
+def truncated(value: int, step: int) -> int:
+    """Round toward zero to a multiple of `step`."""
+    return split(value, step)[0] * step
 
 
 def split(value: int, step: int) -> tuple[int, int]:
@@ -416,8 +407,8 @@ def between(a_us: int, b_us: int) -> Interval:
 
 def _carried(large: int, small: int, unit: int) -> tuple[int, int]:
     """Move whole units of the small field into the large one; both have one sign after it."""
-    whole = _truncated(small, unit) // unit
-    return _same_sign(large + whole, small - whole * unit, unit)
+    whole, rest = split(small, unit)
+    return _same_sign(large + whole, rest, unit)
 
 
 def _same_sign(large: int, small: int, unit: int) -> tuple[int, int]:
@@ -462,14 +453,10 @@ def age(a_us: int, b_us: int) -> Interval:
     later, earlier = calendar.fields_of(a_us), calendar.fields_of(b_us)
     months = (later.year - earlier.year) * YEAR_MONTHS + later.month - earlier.month
     days = later.day - earlier.day
-    micros = _time_of(later) - _time_of(earlier)
+    micros = a_us % DAY_US - b_us % DAY_US
     if micros < 0:
         micros, days = micros + DAY_US, days - 1
     if days < 0:
         # borrow the month of the earlier date, as PostgreSQL's timestamp_age does
         days, months = days + calendar.month_days(earlier.year, earlier.month), months - 1
     return make(months, days, micros)
-
-
-def _time_of(fields: Fields) -> int:
-    return ((fields.hour * 60 + fields.minute) * 60 + fields.second) * SECOND_US + fields.micro

@@ -227,26 +227,27 @@ def concatenate(a: str, b: str) -> str:
     return dump([*(left if type(left) is list else [left]), *(right if type(right) is list else [right])])
 
 
-def _no_scalar(value: Any, what: str) -> None:
+def _container(text: str, what: str) -> Any:
+    value = load(text)
     if type(value) not in (dict, list):
         raise sql_error("22023", f"cannot {what} scalar")
+    return value
+
+
+def _part(value: Any, where: Any) -> Any:
+    return _item(value, where) if type(value) is list else _member(value, where)
 
 
 def delete_key(text: str, key: str) -> str:
     """jsonb - text."""
-    value = load(text)
-    _no_scalar(value, "delete from")
-    if type(value) is dict:
-        return dump({k: v for k, v in value.items() if k != key})
-    return dump([item for item in value if not (type(item) is str and item == key)])
+    return delete_keys(text, [key])
 
 
 def delete_keys(text: str, keys: list[str | None]) -> str:
     """jsonb - text[]."""
     if any(isinstance(key, list) for key in keys):
         raise sql_error("2202E", "wrong number of array subscripts")
-    value = load(text)
-    _no_scalar(value, "delete from")
+    value = _container(text, "delete from")
     if type(value) is dict:
         return dump({k: v for k, v in value.items() if k not in keys})
     return dump([item for item in value if not (type(item) is str and item in keys)])
@@ -254,8 +255,7 @@ def delete_keys(text: str, keys: list[str | None]) -> str:
 
 def delete_index(text: str, index: int) -> str:
     """jsonb - int."""
-    value = load(text)
-    _no_scalar(value, "delete from")
+    value = _container(text, "delete from")
     if type(value) is dict:
         raise sql_error("22023", "cannot delete from object using integer index")
     if not -len(value) <= index < len(value):
@@ -288,7 +288,7 @@ def _changed(value: Any, path: Sequence[str | None], change: Change, position: i
         return value
     if not rest:
         return change(value, where)
-    inner = _item(value, where) if type(value) is list else _member(value, where)
+    inner = _part(value, where)
     if inner is _MISSING:
         return value
     made = value.copy()
@@ -297,7 +297,7 @@ def _changed(value: Any, path: Sequence[str | None], change: Change, position: i
 
 
 def _remove(value: Any, where: Any) -> Any:
-    if (_item(value, where) if type(value) is list else _member(value, where)) is _MISSING:
+    if _part(value, where) is _MISSING:
         return value
     made = value.copy()
     del made[where]
@@ -306,14 +306,13 @@ def _remove(value: Any, where: Any) -> Any:
 
 def delete_path(text: str, path: list[str | None]) -> str:
     """jsonb #- text[]."""
-    value = load(text)
-    _no_scalar(value, "delete path in")
+    value = _container(text, "delete path in")
     return dump(_changed(value, path, _remove)) if path and value else text
 
 
 def _setter(new: Any, create: bool) -> Change:
     def put(value: Any, where: Any) -> Any:
-        there = _item(value, where) if type(value) is list else _member(value, where)
+        there = _part(value, where)
         if there is _MISSING and not create:
             return value
         if type(value) is dict:
@@ -329,8 +328,7 @@ def _setter(new: Any, create: bool) -> Change:
 
 def set_path(text: str, path: list[str | None], new: str, create: bool = True) -> str:
     """jsonb_set."""
-    value = load(text)
-    _no_scalar(value, "set path in")
+    value = _container(text, "set path in")
     return dump(_changed(value, path, _setter(load(new), create))) if path and (value or create) else text
 
 
@@ -346,11 +344,6 @@ def set_path_lax(
         return None
     if new is not None:
         return set_path(text, path, new, create)
-    if null is None:
-        raise sql_error(
-            "22023",
-            'null_value_treatment must be "delete_key", "return_target", "use_json_null", or "raise_exception"',
-        )
     if null == "raise_exception":
         raise sql_error("22004", "JSON value must not be null")
     if null == "use_json_null":
@@ -367,8 +360,7 @@ def set_path_lax(
 
 def insert_path(text: str, path: list[str | None], new: str, after: bool = False) -> str:
     """jsonb_insert."""
-    value, item = load(text), load(new)
-    _no_scalar(value, "set path in")
+    value, item = _container(text, "set path in"), load(new)
 
     def put(container: Any, where: Any) -> Any:
         if type(container) is dict:
@@ -390,11 +382,8 @@ def assign(text: str | None, new: str | None, *steps: str | None) -> str:
     """Implement `column[a][b]… = value`, creating missing containers along the path."""
     if None in steps:
         raise sql_error("22004", "jsonb subscript in assignment must not be null")
-    value = None if text is None else load(text)
-    made = _assigned(
-        _MISSING if text is None else value, [s for s in steps if s is not None], load(new or "null")
-    )
-    return dump(made)
+    value = _MISSING if text is None else load(text)
+    return dump(_assigned(value, [s for s in steps if s is not None], load(new or "null")))
 
 
 def _assigned(value: Any, steps: list[str], new: Any) -> Any:
@@ -457,7 +446,5 @@ def must_be(kind: str, text: str, what: str) -> None:
     """22023 unless the value is an array (`[`) or an object (`{`)."""
     found = opening(text)
     if found != kind:
-        other = {"{": "an object" if kind == "{" else "a non-array", "[": "an array"}.get(found, "a scalar")
-        if kind == "{" and found != "[":
-            other = "a scalar"
+        other = {"{": "a non-array", "[": "an array"}.get(found, "a scalar")
         raise sql_error("22023", f"cannot {what} {other}")

@@ -257,10 +257,8 @@ class _Run:
                 ones, others = (_found(self._unwrapped(side, current, size)) for side in (left, right))
                 return self._any(_compare(sign, a, b, self.ctx) for a in ones for b in others)
             case ("starts", left, right):
-                ones, others = (
-                    _found(self._unwrapped(left, current, size)),
-                    _found(self.values(right, current)),
-                )
+                ones = _found(self._unwrapped(left, current, size))
+                others = _found(self.values(right, current))
                 return self._any(
                     a.startswith(b) if type(a) is type(b) is str else None for a in ones for b in others
                 )

@@ -77,19 +77,16 @@ def regexp_match(value: str, pattern: str, flags: str = "") -> list[str | None] 
     """The groups of the first match, or the match itself."""
     _not_global("regexp_match", flags, "Use the regexp_matches function instead.")
     found = find(value, pattern, flags)
-    if found is None:
-        return None
-    return list(found.groups()) if found.re.groups else [found[0]]
+    return None if found is None else _groups(found)
 
 
 def regexp_matches(value: str, pattern: str, flags: str = "") -> list[list[str | None]]:
     """As `regexp_match`, of all matches under the flag g."""
-    found: list[list[str | None]] = []
-    for match in find_all(value, pattern, flags):
-        found.append(list(match.groups()) if match.re.groups else [match[0]])
-        if "g" not in flags:
-            break
-    return found
+    return list(map(_groups, itertools.islice(find_all(value, pattern, flags), None if "g" in flags else 1)))
+
+
+def _groups(found: Match) -> list[str | None]:
+    return list(found.groups()) if found.re.groups else [found[0]]
 
 
 def _positive(name: str, value: int, least: int = 1) -> None:
@@ -142,8 +139,7 @@ def regexp_like(value: str, pattern: str, flags: str = "") -> bool:
 
 
 def regexp_count(value: str, pattern: str, start: int = 1, flags: str = "") -> int:
-    if start < 1:
-        raise sql_error("22023", f'invalid value for parameter "start": {start}')
+    _positive("start", start)
     _not_global("regexp_count", flags)
     return sum(1 for _ in find_all(value, pattern, flags, start - 1))
 

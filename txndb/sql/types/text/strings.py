@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import re
-from typing import Any, Final, NoReturn
+from typing import Any, AnyStr, Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.types.casts import int4_of
@@ -54,32 +54,18 @@ def octet_length(value: str) -> int:
     return len(value) if value.isascii() else len(value.encode())
 
 
-def substring_from(value: str, start: int) -> str:
+def substring_from(value: AnyStr, start: int) -> AnyStr:
     return value[start - 1 :] if start > 1 else value
 
 
-def substring(value: str, start: int, count: int) -> str:
+def substring(value: AnyStr, start: int, count: int) -> AnyStr:
     """Characters start .. start + count - 1; those before the first do not exist but count."""
     if count < 0:
         raise sql_error("22011", "negative substring length not allowed")
     return value[max(start - 1, 0) : max(start - 1 + count, 0)]
 
 
-def substring_bytes_from(value: bytes, start: int) -> bytes:
-    return value[start - 1 :] if start > 1 else value
-
-
-def substring_bytes(value: bytes, start: int, count: int) -> bytes:
-    if count < 0:
-        raise sql_error("22011", "negative substring length not allowed")
-    return value[max(start - 1, 0) : max(start - 1 + count, 0)]
-
-
-def strpos(value: str, part: str) -> int:
-    return value.find(part) + 1
-
-
-def byte_position(value: bytes, part: bytes) -> int:
+def strpos(value: AnyStr, part: AnyStr) -> int:
     return value.find(part) + 1
 
 
@@ -131,8 +117,6 @@ def reverse(value: str) -> str:
 def split_part(value: str, delimiter: str, field: int) -> str:
     if field == 0:
         raise sql_error("22023", "field position must not be zero")
-    if not value:
-        return ""
     parts = value.split(delimiter) if delimiter else [value]
     if field > 0:
         return parts[field - 1] if field <= len(parts) else ""
@@ -173,7 +157,7 @@ def encode(data: bytes, form: str) -> str:
         return "\n".join(text[at : at + 76] for at in range(0, len(text), 76))
     if name == "escape":
         return "".join(_escaped(byte) for byte in data)
-    raise _unknown_encoding(form)
+    raise sql_error("22023", f'unrecognized encoding: "{form}"')
 
 
 def _escaped(byte: int) -> str:
@@ -191,7 +175,7 @@ def decode(text: str, form: str) -> bytes:
         return _decode_base64(text)
     if name == "escape":
         return parse_bytea("\\" + text[1:] if text.startswith("\\x") else text, DEFAULT_CONTEXT)
-    raise _unknown_encoding(form)
+    raise sql_error("22023", f'unrecognized encoding: "{form}"')
 
 
 def _decode_base64(text: str) -> bytes:
@@ -204,10 +188,6 @@ def _decode_base64(text: str) -> bytes:
     except binascii.Error:
         hint = "Input data is missing padding, is truncated, or is otherwise corrupted."
         raise sql_error("22023", "invalid base64 end sequence", hint=hint) from None
-
-
-def _unknown_encoding(form: str) -> Exception:
-    return sql_error("22023", f'unrecognized encoding: "{form}"')
 
 
 _KEY_WORDS: Final = """
@@ -252,15 +232,12 @@ def translate(value: str, old: str, new: str) -> str:
     return value.translate(table)
 
 
-def overlay(value: str, part: str, start: int, count: int) -> str:
+def overlay(value: str, part: str, start: int, count: int | None = None) -> str:
+    count = len(part) if count is None else count
     if start <= 0:
         raise sql_error("22011", "negative substring length not allowed")
     int4_of(start + count)
     return value[: start - 1] + part + value[max(start - 1 + count, 0) :]
-
-
-def overlay_whole(value: str, part: str, start: int) -> str:
-    return overlay(value, part, start, len(part))
 
 
 def string_to_array(
@@ -324,12 +301,10 @@ def _format_number(digits: str) -> int:
 
 
 def _bad_specifier(kind: str) -> Exception:
-    if not kind:
-        hint = 'For a single "%" use "%%".'
-        return sql_error("22023", "unterminated format() type specifier", hint=hint)
-    return sql_error(
-        "22023", f'unrecognized format() type specifier "{kind}"', hint='For a single "%" use "%%".'
+    message = (
+        f'unrecognized format() type specifier "{kind}"' if kind else "unterminated format() type specifier"
     )
+    return sql_error("22023", message, hint='For a single "%" use "%%".')
 
 
 def _formatted(kind: str, argument: str | None) -> str:
