@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import operator as op
 from collections.abc import Iterator
 from dataclasses import replace
@@ -70,7 +71,7 @@ def _floats_and_numerics() -> Iterator[Operator]:
         yield Operator("@", (t,), t, abs, source="abs({0})")
     yield Operator("^", (FLOAT8, FLOAT8), FLOAT8, arithmetic.float_power, source="float_power({0}, {1})")
     yield Operator("|/", (FLOAT8,), FLOAT8, numericmath.float_sqrt)
-    yield Operator("||/", (FLOAT8,), FLOAT8, numericmath.float_cbrt)
+    yield Operator("||/", (FLOAT8,), FLOAT8, math.cbrt)
     yield Operator("%", (NUMERIC, NUMERIC), NUMERIC, decimals.modulo, source="numeric_mod({0}, {1})")
     yield Operator("^", (NUMERIC, NUMERIC), NUMERIC, numericmath.power)
     yield Operator("-", (NUMERIC,), NUMERIC, decimals.negate, source="numeric_neg({0})")

@@ -41,7 +41,8 @@ from txndb.sql.types.core import (
     array_of,
     element_of,
 )
-from txndb.sql.types.ordering import Key, elements, group_key, lower_bounds, shape, sort_key
+from txndb.sql.types.nested.arraytext import shape
+from txndb.sql.types.ordering import Key, elements, group_key, lower_bounds, sort_key
 from txndb.sql.types.text import strings
 from txndb.sql.types.textio import text_formatter
 

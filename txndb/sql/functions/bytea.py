@@ -10,7 +10,6 @@ from txndb.errors import sql_error
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.types.binio import binary_encoder
-from txndb.sql.types.casts import int4_of
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
 from txndb.sql.types.representations import decode_text
 from txndb.sql.types.text import patterns, strings
@@ -38,13 +37,6 @@ def _set_bit(value: bytes, index: int, bit: int) -> bytes:
         raise sql_error("22023", "new bit must be 0 or 1")
     old = value[at // 8]
     return _set_byte(value, at // 8, old | 1 << at % 8 if bit else old & ~(1 << at % 8))
-
-
-def _overlay_bytes(value: bytes, new: bytes, start: int, length: int | None = None) -> bytes:
-    if start <= 0:
-        raise sql_error("22011", "negative substring length not allowed")
-    end = int4_of(start + (len(new) if length is None else length)) - 1
-    return value[: start - 1] + new + value[max(end, 0) :]
 
 
 def _require_utf8(encoding: str) -> None:
@@ -80,7 +72,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("substring", (BYTEA, INT4), BYTEA, strings.substring_from, aliases=("substr",)),
     Function("substring", (BYTEA, INT4, INT4), BYTEA, strings.substring, aliases=("substr",)),
     Function("position", (BYTEA, BYTEA), INT4, strings.strpos),
-    Function("overlay", (BYTEA, BYTEA, INT4, INT4), BYTEA, _overlay_bytes, optional=1),
+    Function("overlay", (BYTEA, BYTEA, INT4, INT4), BYTEA, strings.overlay, optional=1),
     Function("get_byte", (BYTEA, INT4), INT4, lambda value, index: value[_checked_index(len(value), index)]),
     Function("set_byte", (BYTEA, INT4, INT4), BYTEA, _set_byte),
     Function("get_bit", (BYTEA, INT8), INT4, _get_bit),

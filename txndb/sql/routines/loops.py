@@ -12,8 +12,8 @@ from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.routines.cursors import cursor_of, open_cursor, row_class
 from txndb.sql.routines.frame import Activation
 from txndb.sql.types.core import INT4, element_of
+from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import Record
-from txndb.sql.types.ordering import shape
 
 
 def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:

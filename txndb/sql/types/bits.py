@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import sql_error
@@ -42,21 +42,6 @@ def decode(data: bytes) -> str:
     if count < 0 or len(data) != 4 + (count + 7) // 8:
         raise sql_error("22P03", "invalid length in external bit string")
     return f"{int.from_bytes(data[4:], 'big'):0{8 * (len(data) - 4)}b}"[:count] if count else ""
-
-
-def modifier(name: str) -> Callable[[Sequence[int]], int]:
-    """Return the typmod function for the n of BIT(n)."""
-
-    def read(given: Sequence[int]) -> int:
-        if len(given) != 1:
-            raise sql_error("22023", "invalid type modifier")
-        if given[0] < 1:
-            raise sql_error("22023", f"length for type {name} must be at least 1")
-        if given[0] > BITS_MAX:
-            raise sql_error("22023", f"length for type {name} cannot exceed {BITS_MAX}")
-        return given[0]
-
-    return read
 
 
 def fit_bit(length: int, explicit: bool) -> Callable[[str], str]:

@@ -21,64 +21,23 @@ class Encoding(msgspec.Struct, frozen=True):
 
 UTF8: Final = Encoding("UTF8", "utf-8")
 
+_LATIN_PARTS: Final = dict(enumerate((1, 2, 3, 4, 9, 10, 13, 14, 15, 16), 1))
+"""The part of ISO 8859 that each LATIN encoding is."""
 _SINGLE_BYTE: Final = {
-    "LATIN1": "latin-1",
-    "LATIN2": "iso8859-2",
-    "LATIN3": "iso8859-3",
-    "LATIN4": "iso8859-4",
-    "LATIN5": "iso8859-9",
-    "LATIN6": "iso8859-10",
-    "LATIN7": "iso8859-13",
-    "LATIN8": "iso8859-14",
-    "LATIN9": "iso8859-15",
-    "LATIN10": "iso8859-16",
-    "ISO_8859_5": "iso8859-5",
-    "ISO_8859_6": "iso8859-6",
-    "ISO_8859_7": "iso8859-7",
-    "ISO_8859_8": "iso8859-8",
+    **{f"LATIN{number}": f"iso8859-{part}" for number, part in _LATIN_PARTS.items()},
+    **{f"ISO_8859_{part}": f"iso8859-{part}" for part in (5, 6, 7, 8)},
+    **{f"WIN{page}": f"cp{page}" for page in (866, 874, *range(1250, 1259))},
     "KOI8R": "koi8-r",
     "KOI8U": "koi8-u",
-    "WIN866": "cp866",
-    "WIN874": "cp874",
-    "WIN1250": "cp1250",
-    "WIN1251": "cp1251",
-    "WIN1252": "cp1252",
-    "WIN1253": "cp1253",
-    "WIN1254": "cp1254",
-    "WIN1255": "cp1255",
-    "WIN1256": "cp1256",
-    "WIN1257": "cp1257",
-    "WIN1258": "cp1258",
 }
 _OTHERS: Final = (
-    "BIG5",
-    "EUC_CN",
-    "EUC_JIS_2004",
-    "EUC_JP",
-    "EUC_KR",
-    "EUC_TW",
-    "GB18030",
-    "GBK",
-    "JOHAB",
-    "MULE_INTERNAL",
-    "SHIFT_JIS_2004",
-    "SJIS",
-    "UHC",
+    "BIG5 EUC_CN EUC_JIS_2004 EUC_JP EUC_KR EUC_TW GB18030 GBK JOHAB MULE_INTERNAL SHIFT_JIS_2004 SJIS UHC"
 )
 """The multibyte encodings, which are known by name only."""
 _ALIASES: Final = {
     "abc": "WIN1258",
     "alt": "WIN866",
-    "iso88591": "LATIN1",
-    "iso88592": "LATIN2",
-    "iso88593": "LATIN3",
-    "iso88594": "LATIN4",
-    "iso88599": "LATIN5",
-    "iso885910": "LATIN6",
-    "iso885913": "LATIN7",
-    "iso885914": "LATIN8",
-    "iso885915": "LATIN9",
-    "iso885916": "LATIN10",
+    **{f"iso8859{part}": f"LATIN{number}" for number, part in _LATIN_PARTS.items()},
     "koi8": "KOI8R",
     "mskanji": "SJIS",
     "shiftjis": "SJIS",
@@ -99,7 +58,7 @@ def _letters(name: str) -> str:
 
 def _known() -> dict[str, Encoding]:
     found = {_letters(name): Encoding(name, codec) for name, codec in _SINGLE_BYTE.items()}
-    found |= {_letters(name): Encoding(name, "") for name in _OTHERS}
+    found |= {_letters(name): Encoding(name, "") for name in _OTHERS.split()}
     found |= {alias: found[_letters(name)] for alias, name in _ALIASES.items()}
     found |= {f"windows{key[3:]}": found[key] for key in tuple(found) if re.fullmatch(r"win\d+", key)}
     # SQL_ASCII leaves bytes as they are, and every text here is UTF-8

@@ -20,6 +20,7 @@ from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
 from txndb.sql.types.core import DEFINITIONS, MULTIRANGES, SqlType, element_of, values_of
 from txndb.sql.types.nested import multiranges, ranges
+from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import field_types
 from txndb.sql.types.numeric import decimals
 
@@ -109,15 +110,6 @@ def _array_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
         return keys, len(sizes), sizes, value.lower if type(value) is BoundedArray else (1,) * len(sizes)
 
     return key
-
-
-def shape(value: Any) -> tuple[int, ...]:
-    """The size of each dimension of an array; () for an empty one."""
-    sizes: list[int] = []
-    while isinstance(value, list) and value:
-        sizes.append(len(value))
-        value = value[0]
-    return tuple(sizes)
 
 
 def lower_bounds(value: list[Any]) -> tuple[int, ...]:

@@ -38,14 +38,14 @@ class Modifier(NamedTuple):
     """Returns the function that coerces a value to a typmod, given the typmod and whether the cast is explicit."""
 
 
-def _length_typmod(name: str, modifiers: Sequence[int]) -> int:
+def _length_typmod(name: str, longest: int, header: int, modifiers: Sequence[int]) -> int:
     if len(modifiers) != 1:
         raise sql_error("22023", "invalid type modifier")
     if modifiers[0] < 1:
         raise sql_error("22023", f"length for type {name} must be at least 1")
-    if modifiers[0] > CHARACTERS_MAX:
-        raise sql_error("22023", f"length for type {name} cannot exceed {CHARACTERS_MAX}")
-    return modifiers[0] + VARLENA_HEADER_BYTES
+    if modifiers[0] > longest:
+        raise sql_error("22023", f"length for type {name} cannot exceed {longest}")
+    return modifiers[0] + header
 
 
 def _numeric_typmod(modifiers: Sequence[int]) -> int:
@@ -122,7 +122,7 @@ def _characters(name: str, assign: Callable[[str, int], str], cut: Callable[[str
         convert, length = cut if explicit else assign, character_length(typmod)
         return lambda value: convert(value, length)
 
-    return Modifier(partial(_length_typmod, name), _spell_length, fit)
+    return Modifier(partial(_length_typmod, name, CHARACTERS_MAX, VARLENA_HEADER_BYTES), _spell_length, fit)
 
 
 def _temporal(name: str, suffix: str, round_: Callable[[Any, int], Any]) -> Modifier:
@@ -132,8 +132,10 @@ def _temporal(name: str, suffix: str, round_: Callable[[Any, int], Any]) -> Modi
 
 BPCHAR: Final = _characters("char", fit_char, cut_char)
 VARCHAR: Final = _characters("varchar", fit_varchar, lambda value, length: value[:length])
-BIT: Final = Modifier(bits.modifier("bit"), "{}({})".format, bits.fit_bit)
-VARBIT: Final = Modifier(bits.modifier("varbit"), "{}({})".format, bits.fit_varbit)
+BIT: Final = Modifier(partial(_length_typmod, "bit", bits.BITS_MAX, 0), "{}({})".format, bits.fit_bit)
+VARBIT: Final = Modifier(
+    partial(_length_typmod, "varbit", bits.BITS_MAX, 0), "{}({})".format, bits.fit_varbit
+)
 NUMERIC: Final = Modifier(_numeric_typmod, _spell_numeric, _rounding(apply_numeric_typmod))
 TIME: Final = _temporal("TIME", "", calendar.round_timestamp)
 TIMETZ: Final = _temporal("TIME", " WITH TIME ZONE", clock.round_timetz)

@@ -389,8 +389,7 @@ def overlapper(type_name: str, first_span: bool, second_span: bool) -> Callable[
             return clock.add_interval(start, end)
         if type_name == "timestamp" or ctx is None:
             return interval.add_to_timestamp(start, end)
-        local = interval.add_to_timestamp(calendar.to_zone(start, ctx.zone), end)
-        return calendar.from_zone(local, ctx.zone)
+        return interval.add_to_timestamptz(start, end, ctx.zone)
 
     def overlaps(ctx: EvalContext | None, a: int | None, b: Any, c: int | None, d: Any) -> bool | None:
         return _overlap((a, end_of(ctx, a, b, first_span)), (c, end_of(ctx, c, d, second_span)))

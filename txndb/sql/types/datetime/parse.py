@@ -59,23 +59,18 @@ def _iso_fields(match: re.Match[str]) -> int | None:
         return None
     if hour > 23 or minute > 59 or second > 59:
         return None
+    if match[9] is not None and (int(match[10]) >= 15 or int(match[11] or 0) >= 60):
+        return None
     micro = int(f"{match[7]:0<6}") if match[7] else 0
     time_us = ((hour * 60 + minute) * 60 + second) * SECOND_US + micro
     return calendar.days_of(year, month, day) * DAY_US + time_us
 
 
-def _plain_offset(match: re.Match[str]) -> bool:
-    """Whether a match of _ISO_STAMP has no offset or one surely in range."""
-    return match[9] is None or (int(match[10]) < 15 and int(match[11] or 0) < 60)
-
-
 def parse_timestamp(text: str, ctx: EvalContext) -> int:
     """The value of a TIMESTAMP literal; a zone in it is ignored."""
     match = _ISO_STAMP.match(text)
-    if match is not None and _plain_offset(match):
-        local = _iso_fields(match)
-        if local is not None:
-            return local
+    if match is not None and (local := _iso_fields(match)) is not None:
+        return local
     moment = ParsedDateTime(text, "timestamp", ctx.styles.order)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
@@ -88,13 +83,11 @@ def parse_timestamp(text: str, ctx: EvalContext) -> int:
 def parse_timestamptz(text: str, ctx: EvalContext) -> int:
     """The instant of a TIMESTAMPTZ literal; without a zone in it the session's is meant."""
     match = _ISO_STAMP.match(text)
-    if match is not None and _plain_offset(match):
-        local = _iso_fields(match)
-        if local is not None:
-            if match[9] is not None:
-                offset = int(match[10]) * 3600 + int(match[11] or 0) * 60
-                return local + (offset if match[9] == "-" else -offset) * SECOND_US
-            return local if match[8] else local - ctx.zone.offset_of_local(local) * SECOND_US
+    if match is not None and (local := _iso_fields(match)) is not None:
+        if match[9] is not None:
+            offset = int(match[10]) * 3600 + int(match[11] or 0) * 60
+            return local + (offset if match[9] == "-" else -offset) * SECOND_US
+        return local if match[8] else local - ctx.zone.offset_of_local(local) * SECOND_US
     moment = ParsedDateTime(text, "timestamp with time zone", ctx.styles.order)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US

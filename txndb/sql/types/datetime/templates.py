@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
 from txndb.sql.types.datetime.interval import Interval, split
+from txndb.sql.types.numeric.templates import ordinal
 from txndb.sql.types.zones import Zone
 
 ROMAN: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
@@ -59,31 +60,12 @@ def _with_upper_fields(template: str) -> str:
         r"|a\.d\.|b\.c\.|ad|bc|rm|tz(?![hm])|th|fm)",
         template,
     ):
-        known = part.startswith(('"', '\\"')) or part.lower() in _SPELLED
+        known = part.startswith(('"', '\\"')) or _SPELLED.fullmatch(part.lower())
         out.append(part if known else _LOWER_FIELDS.sub(lambda found: found[0].upper(), part))
     return "".join(out)
 
 
-_SPELLED: Final = frozenset(
-    (
-        "month",
-        "mon",
-        "day",
-        "dy",
-        "a.m.",
-        "p.m.",
-        "am",
-        "pm",
-        "a.d.",
-        "b.c.",
-        "ad",
-        "bc",
-        "rm",
-        "tz",
-        "th",
-        "fm",
-    )
-)
+_SPELLED: Final = re.compile(r"month|mon|day|dy|[ap]\.m\.|[ap]m|a\.d\.|b\.c\.|ad|bc|rm|tz|th|fm")
 
 
 @lru_cache(maxsize=256)
@@ -106,12 +88,6 @@ def pieces_of(template: str) -> tuple[Piece, ...]:
     return tuple(out)
 
 
-def _ordinal(number: int, suffix: str) -> str:
-    last = abs(number) % 100
-    ending = "th" if 10 < last < 20 else {1: "st", 2: "nd", 3: "rd"}.get(last % 10, "th")
-    return ending.upper() if suffix == "TH" else ending
-
-
 class _Moment(NamedTuple):
     """The values that a template prints: the fields, the day number, and the zone if there is one."""
 
@@ -123,7 +99,7 @@ class _Moment(NamedTuple):
 
 def _number(value: int, width: int, piece: Piece) -> str:
     text = f"{'-' if value < 0 else ''}{abs(value):0{width}d}" if piece.fill else str(value)
-    return text + (_ordinal(value, piece.suffix) if piece.suffix else "")
+    return text + ordinal(value, piece.suffix)
 
 
 def _named(name: str, width: int, piece: Piece) -> str:
@@ -141,12 +117,8 @@ def _clock(piece: Piece, fields: Fields) -> str | None:
     simple = {"HH24": fields.hour, "MI": fields.minute, "SS": fields.second}
     if name in simple:
         return _number(simple[name], 2, piece)
-    if name in ("MS", "FF3"):
-        return _number(fields.micro // 1000, 3, piece)
-    if name in ("US", "FF6"):
-        return _number(fields.micro, 6, piece)
-    if name.startswith("FF"):
-        digits = int(name[2])
+    if name in ("MS", "US") or name.startswith("FF"):
+        digits = {"MS": 3, "US": 6}.get(name) or int(name[2])
         return _number(fields.micro // 10 ** (6 - digits), digits, piece)
     if name in ("SSSS", "SSSSS"):
         return str((fields.hour * 60 + fields.minute) * 60 + fields.second)
@@ -168,16 +140,12 @@ def _year(piece: Piece, moment: _Moment) -> str | None:
     year = _shown_year(fields.year)
     if name == "Y,YYY":
         text = f"{year // 1000},{year % 1000:03d}"
-        return text + (_ordinal(year, piece.suffix) if piece.suffix else "")
+        return text + ordinal(year, piece.suffix)
     if name in ("IYYY", "IYY", "IY", "I"):
-        year, name = (
-            _shown_year(calendar.iso_week(fields.year, fields.month, fields.day)[0]),
-            name.replace("I", "Y", 1),
-        )
-    widths = {"YYYY": 4, "YYY": 3, "YY": 2, "Y": 1}
-    if name in widths:
-        width = widths[name]
-        return _number(year if width == 4 else year % 10**width, width, piece)
+        year = _shown_year(calendar.iso_week(fields.year, fields.month, fields.day)[0])
+        name = name.replace("I", "Y", 1)
+    if name in ("YYYY", "YYY", "YY", "Y"):
+        return _number(year if name == "YYYY" else year % 10 ** len(name), len(name), piece)
     if name.upper() in ("BC", "AD", "B.C.", "A.D."):
         text = "BC" if fields.year <= 0 else "AD"
         text = f"{text[0]}.{text[1]}." if "." in name else text
@@ -199,41 +167,27 @@ def _calendar_field(piece: Piece, moment: _Moment) -> str | None:
         return _named(full, 9, piece) if name.upper() == "DAY" else _named(full[:3], 3, piece)
     if name.upper() == "RM":
         return _roman(fields.month, piece)
-    if name == "D":
-        return _number(weekday + 1, 1, piece)
-    if name == "ID":
-        return _number(weekday or 7, 1, piece)
-    if name == "Q":
-        return _number((fields.month - 1) // 3 + 1, 1, piece)
-    if name == "W":
-        return _number((fields.day - 1) // 7 + 1, 1, piece)
-    if name == "J":
-        return _number(days + calendar.EPOCH_JULIAN, 1, piece)
-    return _day_number(piece, moment)
+    if name in ("IW", "IDDD"):
+        week = calendar.iso_week(fields.year, fields.month, fields.day)[1]
+        return _number(week, 2, piece) if name == "IW" else _number((week - 1) * 7 + (weekday or 7), 3, piece)
+    if name in ("DDD", "WW"):
+        before = days - calendar.days_of(fields.year, 1, 1)
+        return _number((before if name == "DDD" else before // 7) + 1, len(name), piece)
+    numbers = {
+        "MM": fields.month,
+        "DD": fields.day,
+        "D": weekday + 1,
+        "ID": weekday or 7,
+        "Q": (fields.month - 1) // 3 + 1,
+        "W": (fields.day - 1) // 7 + 1,
+        "J": days + calendar.EPOCH_JULIAN,
+    }
+    return _number(numbers[name], 2 if name in ("MM", "DD") else 1, piece) if name in numbers else None
 
 
 def _roman(month: int, piece: Piece) -> str:
     text = ROMAN[month - 1] if piece.field == "RM" else ROMAN[month - 1].lower()
     return text.ljust(4) if piece.fill else text
-
-
-def _day_number(piece: Piece, moment: _Moment) -> str | None:
-    name, fields = piece.field, moment.fields
-    if name == "MM":
-        return _number(fields.month, 2, piece)
-    if name == "DD":
-        return _number(fields.day, 2, piece)
-    day_of_year = moment.days - calendar.days_of(fields.year, 1, 1) + 1
-    if name == "DDD":
-        return _number(day_of_year, 3, piece)
-    if name == "WW":
-        return _number((day_of_year - 1) // 7 + 1, 2, piece)
-    if name == "IW":
-        return _number(calendar.iso_week(fields.year, fields.month, fields.day)[1], 2, piece)
-    if name == "IDDD":
-        _, week, weekday = calendar.iso_week(fields.year, fields.month, fields.day)
-        return _number((week - 1) * 7 + weekday, 3, piece)
-    return None
 
 
 def _zone_field(piece: Piece, moment: _Moment) -> str:
@@ -295,7 +249,7 @@ def interval_to_char(span: Interval, template: str) -> str | None:
 def _interval_text(piece: Piece, span: Interval) -> str:
     name = piece.field
     years, months = split(span.months, 12)
-    if name in _HALF_DAYS or name.upper() in _HALF_DAYS:
+    if name.upper() in _HALF_DAYS:
         return _half_day(name, span.microseconds // (3600 * SECOND_US))
     if name in ("RM", "rm"):
         # Whole years count as December, and months before the beginning from the year's end.
@@ -305,14 +259,12 @@ def _interval_text(piece: Piece, span: Interval) -> str:
         return ""
     if name == "Y,YYY":
         thousands, rest = split(years, 1000)
-        return f"{thousands},{rest:03d}" + (_ordinal(years, piece.suffix) if piece.suffix else "")
-    value, width = (_interval_clock(name, span) or _interval_days(name, span)) or _not_of_intervals()
-    return f"{value:0{width if piece.fill else 0}d}" + (_ordinal(value, piece.suffix) if piece.suffix else "")
-
-
-def _not_of_intervals() -> NoReturn:
-    hint = "Intervals are not tied to specific calendar dates."
-    raise sql_error("22007", "invalid format specification for an interval value", hint=hint)
+        return f"{thousands},{rest:03d}" + ordinal(years, piece.suffix)
+    if not (found := _interval_clock(name, span) or _interval_days(name, span)):
+        hint = "Intervals are not tied to specific calendar dates."
+        raise sql_error("22007", "invalid format specification for an interval value", hint=hint)
+    value, width = found
+    return f"{value:0{width if piece.fill else 0}d}" + ordinal(value, piece.suffix)
 
 
 def _signed(value: int, width: int) -> tuple[int, int]:

@@ -29,15 +29,7 @@ _TOKEN: Final = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_COMPARISONS: Final = {
-    "==": "==",
-    "!=": "!=",
-    "<>": "!=",
-    "<": "<",
-    "<=": "<=",
-    ">": ">",
-    ">=": ">=",
-}
+_COMPARISONS: Final = ("==", "!=", "<>", "<", "<=", ">", ">=")
 _PREDICATES: Final = frozenset(("or", "and", "not", "compare", "exists", "regex", "starts", "unknown"))
 _METHODS: Final = ("type", "size", "double", "ceiling", "floor", "abs", "keyvalue", "datetime")
 _LITERALS: Final = {"true": True, "false": False, "null": None}
@@ -134,7 +126,7 @@ class _Parser:
             return "exists", inner
         left = self.sum()
         if self.mark in _COMPARISONS:
-            operator = _COMPARISONS[self.mark]
+            operator = self.mark.replace("<>", "!=")
             self.at += 1
             return "compare", operator, left, self.sum()
         if self.take("like_regex"):

@@ -31,13 +31,7 @@ def _constant(word: str) -> NoReturn:
     raise ValueError(word)
 
 
-def _identity(text: str) -> str:
-    return text
-
-
-_check: Final = json.JSONDecoder(
-    parse_constant=_constant, parse_float=_identity, parse_int=_identity, strict=True
-).decode
+_check: Final = json.JSONDecoder(parse_constant=_constant, parse_float=str, parse_int=str, strict=True).decode
 _read: Final = json.JSONDecoder(
     parse_constant=_constant, parse_float=parse_numeric, parse_int=parse_numeric, strict=True
 ).decode

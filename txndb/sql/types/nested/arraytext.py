@@ -12,12 +12,12 @@ from typing import Any, Final, NoReturn
 
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.sql.types.whitespace import BLANKS
 
 _NEEDS_QUOTES: Final = re.compile(r'[{}",\\\s]', re.ASCII)
 DIMENSIONS_MAX: Final = 6
 _BOUNDS: Final = re.compile(r"\s*((?:\[\s*[+-]?\d+(?::[+-]?\d+)?\s*\]\s*)+)=", re.ASCII)
 _BOUND: Final = re.compile(r"([+-]?\d+)(?::([+-]?\d+))?", re.ASCII)
-_BLANKS: Final = " \t\n\r\v\f"
 _TOKEN: Final = re.compile(
     r'[ \t\n\r\v\f]*(?:([{},])|"((?:[^"\\]|\\.)*)"|((?:[^{},"\\]|\\.)+))[ \t\n\r\v\f]*', re.DOTALL
 )
@@ -30,7 +30,7 @@ def _malformed(text: str, detail: str) -> NoReturn:
 def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
     """The value of an array literal."""
     match = _BOUNDS.match(text)
-    body = text[match.end() :].strip(_BLANKS) if match else text.strip(_BLANKS)
+    body = text[match.end() :].strip(BLANKS) if match else text.strip(BLANKS)
     if not body.startswith("{"):
         _malformed(text, 'Array value must start with "{" or dimension information.')
     root: list[Any] = []
@@ -85,7 +85,7 @@ def _bounded(items: list[Any], written: str, text: str) -> list[Any]:
         if int(high) < int(low):
             raise sql_error("2202E", "upper bound cannot be less than lower bound")
         sizes.append(int(high) - int(low) + 1)
-    if tuple(sizes) != _shape(items):
+    if tuple(sizes) != shape(items):
         _malformed(text, "Specified array dimensions do not match array contents.")
     return with_bounds(items, [int(low) for low, _ in pairs])
 
@@ -101,7 +101,7 @@ def _element(token: re.Match[str], parse_element: Callable[[str], Any]) -> Any:
 
 def _without_blanks(raw: str) -> str:
     """Strip trailing blanks, except an escaped one."""
-    cut = raw.rstrip(_BLANKS)
+    cut = raw.rstrip(BLANKS)
     escaped = (len(cut) - len(cut.rstrip("\\"))) % 2 and len(cut) < len(raw)
     return raw[: len(cut) + 1] if escaped else cut
 
@@ -110,15 +110,18 @@ def _is_empty(value: list[Any]) -> bool:
     return all(isinstance(item, list) and _is_empty(item) for item in value)
 
 
-def _shape(value: Any) -> tuple[int, ...]:
-    if not isinstance(value, list) or not value:
-        return ()
-    return (len(value), *_shape(value[0]))
+def shape(value: Any) -> tuple[int, ...]:
+    """The size of each dimension of an array; () for an empty one."""
+    sizes: list[int] = []
+    while isinstance(value, list) and value:
+        sizes.append(len(value))
+        value = value[0]
+    return tuple(sizes)
 
 
 def _check_shape(value: list[Any], text: str) -> None:
     for item in value:
-        if isinstance(item, list) != isinstance(value[0], list) or _shape(item) != _shape(value[0]):
+        if isinstance(item, list) != isinstance(value[0], list) or shape(item) != shape(value[0]):
             detail = "Multidimensional arrays must have sub-arrays with matching dimensions."
             _malformed(text, detail)
         if isinstance(item, list):
@@ -128,7 +131,7 @@ def _check_shape(value: list[Any], text: str) -> None:
 def format_array(value: Sequence[Any], format_element: Callable[[Any], str]) -> str:
     """The text of an array value."""
     if type(value) is BoundedArray:
-        pairs = zip(value.lower, _shape(list(value)), strict=True)
+        pairs = zip(value.lower, shape(list(value)), strict=True)
         bounds = "".join(f"[{low}:{low + size - 1}]" for low, size in pairs)
         return f"{bounds}={format_array(list(value), format_element)}"
     return "{" + ",".join(_item_text(item, format_element) for item in value) + "}"

@@ -66,15 +66,7 @@ _TEXT: Final = re.compile(
 )
 _PLAIN: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?\Z", re.ASCII)
 _PLAIN_CHARACTERS_MAX: Final = 1000
-_SPECIAL: Final = {
-    "nan": NAN,
-    "inf": INFINITY,
-    "+inf": INFINITY,
-    "infinity": INFINITY,
-    "+infinity": INFINITY,
-    "-inf": -INFINITY,
-    "-infinity": -INFINITY,
-}
+_SPECIAL: Final = re.compile(r"nan|[+-]?inf(inity)?")
 
 
 def overflow() -> NoReturn:
@@ -118,10 +110,10 @@ def parse_numeric(text: str) -> Decimal:
         return value if value else value.copy_abs()
     match = _TEXT.match(text)
     if match is None:
-        special = _SPECIAL.get(text.strip(BLANKS).lower())
-        if special is None:
+        word = text.strip(BLANKS).lower()
+        if not _SPECIAL.fullmatch(word):
             raise sql_error("22P02", f'invalid input syntax for type numeric: "{text}"')
-        return special
+        return NAN if word == "nan" else Decimal(word)
     try:
         return normalize(Decimal(match[1]))
     except InvalidOperation:  # the exponent alone has too many digits
@@ -292,12 +284,10 @@ def _special_quotient(a: Decimal, b: Decimal) -> Decimal:
 
 def modulo(a: Decimal, b: Decimal) -> Decimal:
     """The remainder with the sign of the dividend."""
-    if a.is_nan() or b.is_nan() or a.is_infinite():
-        if not b and not a.is_nan():
-            division_by_zero()
-        return NAN
-    if not b:
+    if not b and not a.is_nan():
         division_by_zero()
+    if b.is_nan() or not a.is_finite():
+        return NAN
     if b.is_infinite():
         return a
     return normalize(_SCALED.remainder(a, b))
@@ -334,20 +324,12 @@ def _clamped(digits: int) -> int:
     return max(-DIGITS_BEFORE_POINT_MAX - 1, min(SCALE_MAX, digits))
 
 
-def round_sql(value: Decimal, digits: int) -> Decimal:
+def round_sql(value: Decimal, digits: int = 0) -> Decimal:
     return round_to(value, _clamped(digits))
 
 
-def round_integer(value: Decimal) -> Decimal:
-    return round_to(value, 0)
-
-
-def truncate_sql(value: Decimal, digits: int) -> Decimal:
+def truncate_sql(value: Decimal, digits: int = 0) -> Decimal:
     return round_to(value, _clamped(digits), ROUND_DOWN)
-
-
-def truncate_integer(value: Decimal) -> Decimal:
-    return round_to(value, 0, ROUND_DOWN)
 
 
 def sign(value: Decimal) -> Decimal:
@@ -398,20 +380,14 @@ def sort_key(value: Decimal) -> tuple[bool, Decimal]:
     return (True, ZERO) if value != value else (False, value)
 
 
-def from_float(value: float) -> Decimal:
-    """As the cast from FLOAT8: 15 significant digits."""
-    if value != value:
-        return NAN
-    if value in (float("inf"), float("-inf")):
-        return INFINITY if value > 0 else -INFINITY
-    return normalize(Decimal(f"{value:.15g}"))
+def from_float(value: float, digits: int = 15) -> Decimal:
+    """As the cast from FLOAT8, which keeps 15 significant digits."""
+    return NAN if value != value else normalize(Decimal(f"{value:.{digits}g}"))
 
 
 def from_float4(value: float) -> Decimal:
     """As the cast from FLOAT4: 6 significant digits."""
-    if value != value or value in (float("inf"), float("-inf")):
-        return from_float(value)
-    return normalize(Decimal(f"{value:.6g}"))
+    return from_float(value, 6)
 
 
 def to_int(value: Decimal, low: int, high: int, type_name: str) -> int:

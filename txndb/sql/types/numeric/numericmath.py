@@ -33,43 +33,25 @@ def _negative_sqrt() -> NoReturn:
     raise sql_error("2201F", "cannot take square root of a negative number")
 
 
-def _negative_log() -> NoReturn:
-    raise sql_error("2201E", "cannot take logarithm of a negative number")
-
-
-def _zero_log() -> NoReturn:
-    raise sql_error("2201E", "cannot take logarithm of zero")
-
-
-def _overflow() -> NoReturn:
-    raise sql_error("22003", "value out of range: overflow")
-
-
 def float_sqrt(value: float) -> float:
     if value < 0:
         _negative_sqrt()
     return math.sqrt(value)
 
 
-def float_cbrt(value: float) -> float:
-    return math.cbrt(value)
-
-
 def float_exp(value: float) -> float:
     try:
         result = math.exp(value)
     except OverflowError:
-        _overflow()
+        raise sql_error("22003", "value out of range: overflow") from None
     if result == 0 and not math.isinf(value):
         raise sql_error("22003", "value out of range: underflow")
     return result
 
 
-def _logged(value: float) -> None:
-    if value == 0:
-        _zero_log()
-    if value < 0:
-        _negative_log()
+def _logged(value: float | Decimal) -> None:
+    if value <= 0:
+        raise sql_error("2201E", f"cannot take logarithm of {'a negative number' if value else 'zero'}")
 
 
 def float_ln(value: float) -> float:
@@ -146,10 +128,7 @@ def _ln_weight(value: Decimal) -> int:
 def ln(value: Decimal) -> Decimal:
     if value.is_nan():
         return value
-    if not value:
-        _zero_log()
-    if value < 0:
-        _negative_log()
+    _logged(value)
     if value.is_infinite():
         return value
     scale = _bounded_scale(SIGNIFICANT_DIGITS_MIN - _ln_weight(value), scale_of(value))
@@ -163,14 +142,11 @@ def log10(value: Decimal) -> Decimal:
 def log(base: Decimal, value: Decimal) -> Decimal:
     if base.is_nan() or value.is_nan():
         return NAN
-    for argument in (base, value):
-        if not argument:
-            _zero_log()
-        if argument < 0:
-            _negative_log()
-    if base.is_infinite() or value.is_infinite():
-        if base.is_infinite():
-            return NAN if value.is_infinite() else ZERO
+    _logged(base)
+    _logged(value)
+    if base.is_infinite():
+        return NAN if value.is_infinite() else ZERO
+    if value.is_infinite():
         return INFINITY
     weight = _ln_weight(value) - _ln_weight(base)
     scale = _bounded_scale(SIGNIFICANT_DIGITS_MIN - weight, scale_of(base), scale_of(value))

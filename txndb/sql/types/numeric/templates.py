@@ -127,7 +127,7 @@ def _power_of_ten(exponent: int) -> Decimal:
 
 def _roman(number: Decimal, fill: bool, lower: bool) -> str:
     # Check the size first, because building an integer of 131,072 digits takes seconds.
-    value = int(decimals.round_integer(number)) if number.is_finite() and 0 <= number < 4000 else 0
+    value = int(decimals.round_sql(number)) if number.is_finite() and 0 <= number < 4000 else 0
     if not 1 <= value <= 3999:
         return "#" * _ROMAN_WIDTH
     text = ""
@@ -141,9 +141,8 @@ def _scientific(number: Decimal, parsed: _Template) -> str:
     if not number.is_finite():
         return " #" + "#" * (parsed.before + parsed.after)
     exponent = number.adjusted() if number else 0
-    mantissa = decimals.round_to(
-        number.scaleb(-exponent), parsed.after
-    )  # 9.99 becomes 10.0, as in PostgreSQL
+    # 9.99 becomes 10.0, as in PostgreSQL.
+    mantissa = decimals.round_to(number.scaleb(-exponent), parsed.after)
     return _with_exponent(f"{mantissa:f}e{exponent:+d}", parsed)
 
 
@@ -251,16 +250,16 @@ class _Writer:
         if kind == "SG" or (kind == "S" and self.trailing_s):
             return "-" if self.negative else "+"
         if kind in ("TH", "th") and not self.negative and "." not in self.parsed.marks:
-            return _ordinal(self.all_digits, kind)
+            digits = self.all_digits.strip()
+            return "" if "#" in digits else ordinal(int(digits[-2:]) if digits.isdigit() else 0, kind)
         return self.blank if kind == "L" else ""
 
 
-def _ordinal(digits: str, kind: str) -> str:
-    if "#" in digits:
-        return ""
-    number = int(digits.strip()[-2:]) if digits.strip().isdigit() else 0
-    ending = "th" if 10 < number < 20 else {1: "st", 2: "nd", 3: "rd"}.get(number % 10, "th")
-    return ending.upper() if kind == "TH" else ending
+def ordinal(number: int, suffix: str) -> str:
+    """Return the ending that TH or th adds to a number, or nothing without a suffix."""
+    last = abs(number) % 100
+    ending = "th" if 10 < last < 20 else {1: "st", 2: "nd", 3: "rd"}.get(last % 10, "th")
+    return {"TH": ending.upper(), "th": ending}.get(suffix, "")
 
 
 def to_number(text: str, template: str) -> Decimal | None:

@@ -232,7 +232,7 @@ def translate(value: str, old: str, new: str) -> str:
     return value.translate(table)
 
 
-def overlay(value: str, part: str, start: int, count: int | None = None) -> str:
+def overlay(value: AnyStr, part: AnyStr, start: int, count: int | None = None) -> AnyStr:
     count = len(part) if count is None else count
     if start <= 0:
         raise sql_error("22011", "negative substring length not allowed")
