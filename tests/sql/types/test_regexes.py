@@ -66,3 +66,10 @@ def test_replacements_do_not_fill_the_memory() -> None:
 def test_texts_under_simple_patterns_need_no_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(regexes, "MATCH_S_MAX", -1.0)  # refused by the module, were it used
     assert regexes.regex_match("foo and bar", "^foo.*bar$")
+
+
+def test_a_replacement_from_a_position_is_limited_in_length(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(regexfns, "TEXT_CHARACTERS_MAX", 100)
+    with pytest.raises(SqlError) as caught:
+        regexfns.regexp_replace_from("a" * 20, "a", "b" * 20, 2, 0)
+    assert caught.value.code == "54000"

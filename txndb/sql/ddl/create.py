@@ -123,9 +123,16 @@ def refuse_constraint_name(table: TableDesc, name: str) -> None:
 
 
 def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
-    base, tails = "_".join(parts).encode(), (f"_{suffix}{number or ''}" for number in count())
-    names = (base[: NAME_BYTES_MAX - len(tail)].decode(errors="ignore") + tail for tail in tails)
-    return next(name for name in names if not is_taken(name))
+    """Shorten the longer of the table's name and the columns' names until the name fits, as PostgreSQL does."""
+    for number in count():
+        tail, heads = f"{suffix}{number or ''}", [parts[0].encode(), "_".join(parts[1:]).encode()]
+        while sum(len(head) + 1 for head in heads if head) + len(tail) > NAME_BYTES_MAX:
+            longer = int(len(heads[0]) <= len(heads[1]))
+            heads[longer] = heads[longer][:-1]
+        name = "_".join([*(head.decode(errors="ignore") for head in heads if head), tail])
+        if not is_taken(name):
+            break
+    return name
 
 
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
@@ -482,8 +489,7 @@ def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
 
 def check_name(table: str, columns: list[str], taken: set[str]) -> str:
     """Generate table_column_check or table_check, with a number if that name is taken."""
-    names = ("_".join([table, *columns, f"check{number or ''}"]) for number in count())
-    return next(name for name in names if name not in taken)
+    return _numbered([table, *columns], "check", taken.__contains__)
 
 
 def _finish(table: _TableBuilder) -> TableDesc:

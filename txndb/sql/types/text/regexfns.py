@@ -57,20 +57,7 @@ def _expand_template(template: tuple[str | int, ...], found: Match) -> str:
 
 def regexp_replace(value: str, pattern: str, replacement: str, flags: str = "") -> str:
     """The text with its first match replaced, or with all under the flag g."""
-    template = _replacement(replacement)
-    out: list[str] = []
-    at = length = 0
-    for found in find_all(value, pattern, flags):
-        start, end = found.span()
-        new = _expand_template(template, found)
-        out += (value[at:start], new)
-        at = end
-        length += len(new)
-        if length > TEXT_CHARACTERS_MAX:
-            too_long()
-        if "g" not in flags:
-            break
-    return "".join(out) + value[at:]
+    return regexp_replace_from(value, pattern, replacement, 1, 0 if "g" in flags else 1, flags)
 
 
 def regexp_match(value: str, pattern: str, flags: str = "") -> list[str | None] | None:
@@ -123,11 +110,13 @@ def regexp_replace_from(
     _positive("n", count, 0)
     template = _replacement(replacement)
     out: list[str] = []
-    at = 0
+    at = length = 0
     for number, found in enumerate(find_all(value, pattern, flags.replace("g", ""), start - 1), 1):
         if count in (0, number):
             out += (value[at : found.start()], _expand_template(template, found))
-            at = found.end()
+            at, length = found.end(), length + len(out[-1])
+            if length > TEXT_CHARACTERS_MAX:
+                too_long()
         if number == count:
             break
     return "".join(out) + value[at:]
