@@ -77,3 +77,20 @@ def test_a_subquerys_value_bounds_an_index() -> None:
         assert (await session.execute(nested)).rows == [(196,)]
 
     run_async(run())
+
+
+@pytest.mark.parametrize(
+    ("left", "right", "shown"),
+    [
+        ("interval '24 hours'", "a * interval '1 day'", "key('24:00:00')"),
+        ("(1, 'NaN'::float8)", "a, 'NaN'::float8", "key(NaN)"),
+    ],
+)
+def test_explain_shows_a_constant_that_is_looked_up_by_its_equality_key(left, right, shown):
+    async def run() -> None:
+        session = await _session()
+        sql = f"SELECT {left} IN (SELECT {right} FROM o)"
+        assert shown in str((await session.execute(f"EXPLAIN {sql}")).rows)
+        assert (await session.execute(sql)).rows == [(True,)]
+
+    run_async(run())

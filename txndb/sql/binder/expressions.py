@@ -35,7 +35,7 @@ from txndb.sql.binder.functions import by_position
 from txndb.sql.binder.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.overloads import visible_functions
-from txndb.sql.binder.row_subqueries import RowQuery
+from txndb.sql.binder.row_subqueries import RowQuery, equality_key
 from txndb.sql.binder.scope import BindContext, Scope, Subquery
 from txndb.sql.binder.srf import call_of
 from txndb.sql.binder.subqueries import guard_subqueries, outer_aggregate, with_applies
@@ -512,8 +512,8 @@ class ExprBinder:
         if not isinstance(equal, Call) or (key is None and not fns.plain_equality(target)):
             raise FeatureNotSupportedError("IN (subquery) on these types is not supported", position=position)
         if key is not None:  # compare both sides by their equality keys
-            arg = Call(target, f"key {target.oid}", (arg,), key)
-            self._map_subquery(target, "key", lambda old: Call(target, f"key {target.oid}", (old,), key))
+            arg = equality_key(arg)
+            self._map_subquery(target, "key", equality_key)
         return InSet(BOOL, arg, Col(target, col.id, "members"))
 
     def _map_subquery(self, type_: SqlType, name: str, value: Callable[[Col], Expr]) -> None:

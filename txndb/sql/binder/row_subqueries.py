@@ -55,7 +55,7 @@ class RowQuery:
                 unify(st, list(fns.make_operator(st, "=", *pair).children()), "IN") for pair in self._pairs
             ]
             if every == (op == "<>"):
-                values, fields = zip(*([_key(side) for side in pair] for pair in pairs), strict=True)
+                values, fields = zip(*([equality_key(side) for side in pair] for pair in pairs), strict=True)
                 found = Call(BOOL, "has row", (self._rows("set", fields), _row(values)), MemberSet.test_row)
                 return Not(BOOL, found) if every else found
         elif op not in ("<", "<=", ">", ">="):
@@ -80,9 +80,10 @@ def _row(fields: Sequence[Expr]) -> Expr:
     return MakeArray(row_type((field.type, f"f{at}") for at, field in enumerate(fields, 1)), tuple(fields))
 
 
-def _key(value: Expr) -> Expr:
+def equality_key(value: Expr) -> Expr:
+    """Return the key by which a value is hashed. It is no value of the type, so it must not be folded to a constant."""
     key = group_key(value.type)
-    return value if key is None else Call(value.type, f"key {value.type.oid}", (value,), key)
+    return value if key is None else Call(value.type, "key", (value,), key, volatility="s")
 
 
 def _quantify(op: str, tests: list[tuple[Compare, Compare]], every: bool, row: Any, rows: Any) -> bool | None:
