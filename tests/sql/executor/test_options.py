@@ -110,3 +110,15 @@ def test_the_defaults_of_a_role_switch_checks_off():
         await session.execute("DO $$ BEGIN ASSERT false; END $$")
 
     run_async(run())
+
+
+def test_plpgsql_stays_installed_when_an_old_dump_drops_it():
+    async def run():
+        session = await database().session()
+        assert (await error_of(session, "DROP EXTENSION plpgsql")).code == "0A000"
+        assert await warnings_of(session, "DROP EXTENSION IF EXISTS plpgsql") == [
+            "the extension plpgsql cannot be dropped, skipping"
+        ]
+        assert (await error_of(session, "CREATE EXTENSION plpgsql")).code == "42710"
+
+    run_async(run())

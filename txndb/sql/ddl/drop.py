@@ -70,7 +70,11 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
         case "EXTENSION":
             found = find_extension(c, name, if_exists=node.if_exists)
             if name.name == PLPGSQL.name:
-                raise FeatureNotSupportedError("the extension plpgsql cannot be dropped", position=name.pos)
+                message = "the extension plpgsql cannot be dropped"
+                if not node.if_exists:  # older versions of pg_dump --clean drop it and create it again
+                    raise FeatureNotSupportedError(message, position=name.pos)
+                c.warn(f"{message}, skipping")
+                return None
         case "SCHEMA":
             if (found := c.catalog.schema(name.name, c.info.database_id)) is None:
                 c.missing("3F000", f'schema "{name.name}"', node.if_exists)
