@@ -261,3 +261,15 @@ def test_a_database_comes_back_with_its_extensions(one, other, tmp_path):
     assert rows(other, extensions) == rows(one, extensions)
     assert rows(other, "TABLE v") == [(True, 1.0)]
     assert code(other, "DROP EXTENSION citext") == code(other, "DROP EXTENSION pg_trgm") == "2BP01"
+
+
+def test_a_table_comes_back_with_the_extensions_that_it_uses(one, other, tmp_path):
+    one.execute(
+        "CREATE SCHEMA s; CREATE EXTENSION citext SCHEMA s; CREATE EXTENSION pgcrypto; CREATE TABLE t (a s.citext)"
+    )
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    for _ in range(2):
+        other.execute(f"RESTORE TABLE t FROM '{tmp_path}'")
+        found = rows(other, "SELECT extname, extnamespace::regnamespace::text FROM pg_extension ORDER BY 1")
+        assert found == [("citext", "s"), ("plpgsql", "pg_catalog")]
+        other.execute("DROP TABLE t")

@@ -220,3 +220,15 @@ def test_older_nodes_find_the_back_references_and_stored_index_values_that_they_
         assert await rows(session, "SELECT * FROM b WHERE id * 2 < 5 ORDER BY id") == [(1, 3), (2, 3)]
 
     run_async(run())
+
+
+def test_a_function_with_a_setting_that_an_earlier_release_did_not_check_still_runs():
+    async def run():
+        db, session = await at_version_4()
+        await rows(session, "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET work_mem = '1MB' AS 'SELECT 1'")
+        ((oid,),) = await rows(session, "SELECT 'f'::regproc::oid")
+        (row,) = await db.kv.snapshot().get([descriptor_key(oid)])
+        await write_as_older_node(db, msgspec.msgpack.decode(row) | {"settings": [["work_mem", "banana"]]})
+        assert await rows(session, "SELECT f()") == [(1,)]
+
+    run_async(run())

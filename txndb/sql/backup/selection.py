@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.definitions import Definition
-from txndb.sql.catalog.dependencies import with_definitions
+from txndb.sql.catalog.dependencies import referenced_ids, with_definitions
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
@@ -29,6 +29,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.partitioning.attach import without_parent
+from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 
 
 class Selection:
@@ -104,7 +105,11 @@ class Selection:
             self._must_be_free(one, into.id)
 
     def _add_needs(self, one: Descriptor, database_id: int) -> None:
-        for needed in map(self._source.by_id, ids_in(one)):
+        names = [
+            EXTENSIONS_BY_ID[used].name for used in sorted(referenced_ids(one) & EXTENSIONS_BY_ID.keys())
+        ]
+        extensions = [self._source.extension(getattr(one, "database_id", 0), name) for name in names]
+        for needed in (*map(self._source.by_id, ids_in(one)), *extensions):
             if needed is None:
                 continue
             if needed.id in self.made or needed.id in self.standing or isinstance(needed, RoleDesc):
@@ -129,6 +134,8 @@ class Selection:
     def _existing_object(self, one: Any, database_id: int) -> Descriptor | None:
         if isinstance(one, SchemaDesc):
             return self._here.schema(one.name, database_id)
+        if isinstance(one, ExtensionDesc):
+            return self._here.extension(database_id, one.name)
         one = renumbered(one, self._id_here)
         if isinstance(one, FunctionDesc):
             wanted = [a.type_oid for a in one.inputs]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tomllib
+from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -17,3 +18,8 @@ def declarations() -> dict[str, dict[str, dict[str, Any]]]:
 def warning(section: str, key: str, given: str) -> str:
     """Return the warning for a declared thing, which the statement spelled as `given`."""
     return f"{given} has no effect: {declarations()[section][key]['warning']}"
+
+
+def is_setting_without_effect(name: str) -> bool:
+    patterns = (pattern for one in declarations()["settings"].values() for pattern in one.get("settings", ()))
+    return any(fnmatchcase(name.lower(), pattern) for pattern in patterns)

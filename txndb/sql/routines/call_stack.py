@@ -28,6 +28,7 @@ from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
+from txndb.sql.catalog.without_effect import is_setting_without_effect
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.routine_bodies import DeclaredType
@@ -227,7 +228,11 @@ class CallStack:
         before = [(name, own.values.get(name), name in own.replaced) for name in names]
         try:
             for name, value in settings:
-                own.set_for(name, value, local=True)
+                try:
+                    own.set_for(name, value, local=True)
+                except SqlError:  # earlier releases stored any value for a setting without effect
+                    if not is_setting_without_effect(name):
+                        raise
             self.session.transactions.settings_changed()
             yield
         finally:

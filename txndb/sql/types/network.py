@@ -6,6 +6,7 @@ their networks' bits, shorter masks first, then by the address (`order_key`).
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable
 from functools import lru_cache
@@ -180,7 +181,13 @@ def abbreviate_cidr(value: str) -> str:
     """abbrev(cidr): bytes beyond the mask are left out."""
     address, mask = parts(value)
     if address.version == 6:
-        return show(value)
+        if mask in (0, 128) or ((int(address) >> 32) in (0, 0xFFFF) and mask > 96):
+            return show(value)
+        groups = [f"{int(one, 16):x}" for one in address.exploded.split(":")[: max((mask + 15) // 16, 2)]]
+        text = f":{':'.join(groups)}:"
+        if zeros := max(re.findall(r":(?:0:)+", text), key=len, default=""):
+            text = text.replace(zeros, "*", 1)
+        return f"{text.strip(':').replace('*', '::')}/{mask}"
     return ".".join(str(address).split(".")[: max((mask + 7) // 8, 1)]) + f"/{mask}"
 
 
