@@ -1,4 +1,8 @@
-"""Binds calls of user-defined functions and procedures, and of built-ins whose result has a row's type."""
+"""Binds calls of user-defined functions and procedures, and of built-ins whose result has a row's type.
+
+SELECT add_tax(price) FROM t
+=> a Call that runs the routine add_tax through the session, with the argument t.price
+"""
 
 from __future__ import annotations
 

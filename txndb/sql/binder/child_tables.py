@@ -1,4 +1,8 @@
-"""Binds the constraints, generated columns and keys that DML needs for each partition or inheritance child."""
+"""Binds the constraints, generated columns and keys that DML needs for each partition or inheritance child.
+
+INSERT INTO p VALUES (1), where p has the partitions p1 and p2
+=> one InsertPlan for p1 and one for p2, each with its own CHECKs and partition constraint
+"""
 
 from __future__ import annotations
 

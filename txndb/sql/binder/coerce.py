@@ -4,6 +4,9 @@ An untyped literal is parsed here by its type's input function, and an error has
 needs the session (time zone, catalog names), it becomes a cast that runs with the plan. A failing cast of a typed
 constant is deferred until it is reached, and its error has no position, as in PostgreSQL. An untyped parameter takes
 the first type that it is coerced to.
+
+    WHERE created > '2024-01-01', where created is a date
+    => created > Const(date, 2024-01-01)
 """
 
 from __future__ import annotations

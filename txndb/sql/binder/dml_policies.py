@@ -1,6 +1,9 @@
 """Adds the required privileges and the row-level security policies to a bound DML statement.
 
 This step comes last, because SELECT policies apply only if the statement reads a column of its target.
+
+    UPDATE t SET a = 1, under a policy USING (owner = current_user)
+    => only the rows with owner = current_user are updated, and each new row is checked against that condition
 """
 
 from __future__ import annotations

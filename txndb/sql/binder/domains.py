@@ -2,6 +2,9 @@
 
 A value has the base type, both in expressions and in stored rows. The constraints are checked wherever a value is cast
 or assigned to the domain.
+
+    a::positive, where the domain is int CHECK (VALUE > 0)
+    => the int a, which raises 23514 if a > 0 is false
 """
 
 from __future__ import annotations

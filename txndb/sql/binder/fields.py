@@ -1,4 +1,8 @@
-"""Row values: field access, and the NULL tests that look at all fields."""
+"""Row values: field access, and the NULL tests that look at all fields.
+
+(address).city
+=> the field of the row value at the position of city
+"""
 
 from __future__ import annotations
 

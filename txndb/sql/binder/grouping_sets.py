@@ -2,6 +2,9 @@
 
 Each grouping set is a separate aggregation over the same rows. The results are combined with UNION ALL, with NULL in
 place of the keys that a set does not have.
+
+    SELECT a, sum(x) FROM t GROUP BY ROLLUP (a)
+    => SELECT a, sum(x) FROM t GROUP BY a UNION ALL SELECT NULL, sum(x) FROM t
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Hypothetical-set aggregates such as `rank(v) WITHIN GROUP (ORDER BY k)`, which are computed by counting rows."""
+"""Hypothetical-set aggregates such as `rank(v) WITHIN GROUP (ORDER BY k)`, which are computed by counting rows.
+
+rank(5) WITHIN GROUP (ORDER BY k)
+=> count(ROW(k)) FILTER (WHERE k < 5) + 1
+"""
 
 from __future__ import annotations
 

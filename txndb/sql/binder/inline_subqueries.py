@@ -3,6 +3,9 @@
 They serve the places that have no operator to put an `Apply` below: RETURNING, ON CONFLICT, the actions of MERGE, and
 the conditions of updatable views. They also serve branches that call user-defined functions, which must not run unless
 they are taken.
+
+    RETURNING (SELECT name FROM u WHERE u.id = t.u_id)
+    => a Call of an InlineQuery with the argument t.u_id
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Binds functions in FROM: one or several in lockstep, built-in or user-defined, set-returning or scalar."""
+"""Binds functions in FROM: one or several in lockstep, built-in or user-defined, set-returning or scalar.
+
+FROM ROWS FROM (generate_series(1, 2), unnest(ARRAY['a']))
+=> one scan that yields (1, 'a') and (2, NULL)
+"""
 
 from __future__ import annotations
 

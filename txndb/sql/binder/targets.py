@@ -3,6 +3,9 @@
 A view is automatically updatable if it has one relation in FROM and does not group, limit or combine rows. Its columns
 that are plain columns of that relation can be assigned. Resolution ends at a table, or at a view with an INSTEAD OF
 trigger for the event, which is then treated as a table that stores nothing.
+
+    UPDATE v SET x = 1, where v is SELECT a AS x FROM t WHERE b > 0
+    => UPDATE t SET a = 1 WHERE b > 0
 """
 
 from __future__ import annotations

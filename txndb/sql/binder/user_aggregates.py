@@ -1,6 +1,9 @@
 """User-defined aggregates: the arguments of a group or frame are gathered, and an expression then folds them.
 
 Their functions therefore run like any other user-defined function, and no operator needs to know about them.
+
+    total(x), with SFUNC = add and INITCOND = '0'
+    => add(add(0, x1), x2) … over the gathered values of x
 """
 
 from __future__ import annotations

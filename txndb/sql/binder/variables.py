@@ -1,4 +1,8 @@
-"""The variables of a routine, as its statements see them. Each is a parameter, numbered by its slot."""
+"""The variables of a routine, as its statements see them. Each is a parameter, numbered by its slot.
+
+SELECT * FROM t WHERE a = wanted, where wanted is the routine's first variable
+=> SELECT * FROM t WHERE a = $1
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Binds a view's query in the place of its name, with the privileges of the view's owner."""
+"""Binds a view's query in the place of its name, with the privileges of the view's owner.
+
+SELECT x FROM v, where v is SELECT a AS x FROM t
+=> SELECT x FROM (SELECT a AS x FROM t) v
+"""
 
 from __future__ import annotations
 
