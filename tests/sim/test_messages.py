@@ -122,7 +122,7 @@ def test_portals_that_do_not_show_their_transaction_as_it_was_are_found(
         """Go on as if no portal were half read."""
 
     assert _violation("append") == ""
-    monkeypatch.setattr("txndb.sql.session.queries.portal_registry.materialize_in", settle_nothing)
+    monkeypatch.setattr("txndb.sql.session.queries.portal_registry.OpenQueries.materialize", settle_nothing)
     assert "LookError: a portal over SELECT" in _violation("append")
 
 
