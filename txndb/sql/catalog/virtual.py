@@ -19,6 +19,7 @@ from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, SequenceDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.statistics import StatisticsSource
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overloads_of
 from txndb.sql.parse.keywords import words
@@ -146,6 +147,7 @@ class SessionInfo(msgspec.Struct):
     privileges_key: str = ""
     """The three fields above, encoded for plan cache keys."""
     identity: RoleSwitcher = _SET_BY_SESSION
+    statistics: StatisticsSource = StatisticsSource()
 
     def acl_checker(self, catalog: Catalog) -> AclChecker:
         """Return the privilege checker for the current user."""
