@@ -17,7 +17,7 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall, is_volatile
 from txndb.txn.api import Lock
 
-JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL"]
+JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL", "SEMI", "ANTI"]
 SetOperator = Literal["UNION", "INTERSECT", "EXCEPT"]
 
 
@@ -129,7 +129,8 @@ class Project(_Unary, frozen=True, eq=False):
 
 
 class Join(Logical, frozen=True, eq=False):
-    """Inner or outer join; the columns are the left's, then the right's. A cross join has no conditions."""
+    """A join. It has the left columns and then the right ones, but a semi or anti join has only the left ones. A cross
+    join has no conditions."""
 
     kind: JoinKind
     left: Logical
@@ -141,7 +142,13 @@ class Join(Logical, frozen=True, eq=False):
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         left, right = inputs
-        return Join((*left.columns, *right.columns), self.kind, left, right, self.conditions)
+        return make_join(self.kind, left, right, self.conditions)
+
+
+def make_join(kind: JoinKind, left: Logical, right: Logical, conditions: Sequence[Expr]) -> Join:
+    """Return a join with the columns that its kind implies."""
+    columns = left.columns if kind in ("SEMI", "ANTI") else (*left.columns, *right.columns)
+    return Join(columns, kind, left, right, tuple(conditions))
 
 
 class Aggregation(_Unary, frozen=True, eq=False):

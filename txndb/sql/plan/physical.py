@@ -6,7 +6,7 @@ they are, so that most operators copy nothing.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -27,6 +27,9 @@ class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     nonnull: frozenset[int] = frozenset()
     rows: float = 1.0
     """Estimated number of rows."""
+    startup_cost: float = 0.0
+    cost: float = 0.0
+    """The estimated microseconds of work before the first row, and for all rows. Both include the inputs."""
     ordering: tuple[tuple[int, bool], ...] = ()
     """(column id, descending), NULLs last ascending and first descending."""
     fixed: frozenset[int] = frozenset()
@@ -52,23 +55,39 @@ class _Binary(Physical, frozen=True, eq=False, kw_only=True):
         return (self.left, self.right)
 
 
+class KeyPart(msgspec.Struct, frozen=True):
+    """The values that one leading column of an index takes.
+
+    | kind | values |
+    |---|---|
+    | equal | the one expression |
+    | list | each expression |
+    | array | each element of the one expression |
+    | null | NULL |
+    | skip | every value that the index holds, NULL included; only the first column may be skipped over |
+    """
+
+    kind: Literal["equal", "list", "array", "null", "skip"]
+    values: tuple[Expr, ...] = ()
+
+
 class Bounds(msgspec.Struct, frozen=True):
-    """The part of an index to read: its first columns equal `equal`, the next may take the values of `in_list`, and the
-    column after those may have a range."""
+    """The part of an index to read: for each combination of the values of `prefix`, the entries whose next columns lie
+    between `low` and `high`. Entries arrive in index order, each once. An empty bound is open.
 
-    equal: tuple[Expr, ...] = ()
-    in_list: tuple[Expr, ...] | None = None
-    low: Expr | None = None
+    Bounds of one column are exact, and exclude NULL. A bound of several columns, which must all have the same
+    direction, is a row comparison. It may let more entries through, so its condition stays among the filters.
+    """
+
+    prefix: tuple[KeyPart, ...] = ()
+    low: tuple[Expr, ...] = ()
     low_inclusive: bool = True
-    high: Expr | None = None
+    high: tuple[Expr, ...] = ()
     high_inclusive: bool = True
-    spread: bool = False
-    """Whether `in_list` holds one array whose elements are the values."""
 
-    @property
-    def prefix_count(self) -> int:
-        """Number of leading columns with known values."""
-        return len(self.equal) + (self.in_list is not None)
+    def exprs(self) -> tuple[Expr, ...]:
+        """Return all expressions of the bounds."""
+        return (*(value for part in self.prefix for value in part.values), *self.low, *self.high)
 
 
 class InvertedSearch(msgspec.Struct, frozen=True):
@@ -78,6 +97,22 @@ class InvertedSearch(msgspec.Struct, frozen=True):
     place: int
     operator: str
     value: Expr
+
+
+class IndexRange(msgspec.Struct, frozen=True):
+    """The rows that have an entry within the bounds of an index, which may be the primary one."""
+
+    index: IndexDesc
+    bounds: Bounds
+    rows: float = 1.0
+
+
+class IndexCombination(msgspec.Struct, frozen=True):
+    """The union (OR) or intersection (AND) of the rows that several indexes find."""
+
+    operator: Literal["OR", "AND"]
+    members: tuple[IndexRange | IndexCombination, ...]
+    rows: float = 1.0
 
 
 class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
@@ -104,6 +139,10 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     wait_policy: str = ""
     search: InvertedSearch | None = None
     """An inverted-index search that finds the candidate rows in place of a full scan."""
+    combination: IndexCombination | None = None
+    """Finds the candidate rows in place of a full scan, in no stated order. `filters` has all of the conditions."""
+    stops_early: bool = False
+    """Whether a consumer is expected to stop after a few rows, so that the scan begins with small requests."""
     wants_constants: bool = False
     """Another index may be better if lifted literals are constants."""
 
@@ -154,18 +193,45 @@ class ProjectRows(_Unary, frozen=True, eq=False, kw_only=True):
 
 
 class HashJoin(_Binary, frozen=True, eq=False, kw_only=True):
-    """The right input is hashed on its keys, the left one probes. Rows: left slots, then right slots."""
+    """The right input is hashed on its keys, and the left one probes. A row has the left slots and then the right ones,
+    but a semi or anti join has only those of the side that it filters. Conditions always read both sides.
 
-    kind: JoinKind
+    INNER, LEFT, SEMI and ANTI keep the order of the left input. RIGHT SEMI and RIGHT ANTI filter the hashed input.
+    """
+
+    kind: JoinKind | Literal["RIGHT SEMI", "RIGHT ANTI"]
     left_keys: tuple[Expr, ...]
     right_keys: tuple[Expr, ...]
     conditions: tuple[Expr, ...]
     """The join conditions other than the key equalities."""
 
 
+class BatchedJoin(HashJoin, frozen=True, eq=False, kw_only=True):
+    """A hash join that runs its right input again for each batch of left rows. The parameter `param` then holds the
+    array of the batch's distinct values of `left_keys[0]` other than NULL, and the right input reads only those. Kinds
+    are INNER, LEFT, SEMI and ANTI."""
+
+    param: int
+    stops_early: bool = False
+
+
+class MergeJoin(_Binary, frozen=True, eq=False, kw_only=True):
+    """Joins inputs that are both in ascending order of their keys, with NULL last. Rows are those of a `HashJoin`, in
+    the order of the left input. Kinds are INNER, LEFT, SEMI and ANTI."""
+
+    kind: JoinKind
+    left_keys: tuple[Expr, ...]
+    right_keys: tuple[Expr, ...]
+    conditions: tuple[Expr, ...]
+
+
 class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
-    """For each batch of left rows the matching rows of a table are fetched through an index (`inner.bounds` are over
-    left columns). Kinds INNER and LEFT."""
+    """For each batch of left rows, fetches the matching rows of a table through an index. Rows are those of a
+    `HashJoin`, in the order of the left input. Kinds are INNER, LEFT, SEMI and ANTI.
+
+    `inner.bounds` read left columns. `inner.filters` read only inner columns, and run before `conditions`.
+    `inner.limit` counts the filtered rows of each left row, in the direction of `inner.reverse`.
+    """
 
     kind: JoinKind
     left: Physical
@@ -177,7 +243,7 @@ class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class LoopJoin(_Binary, frozen=True, eq=False, kw_only=True):
-    """A nested-loop join, which pairs every left row with every right row."""
+    """A nested-loop join, which pairs every left row with every right row. Its kind is never RIGHT."""
 
     kind: JoinKind
     conditions: tuple[Expr, ...]
@@ -202,6 +268,8 @@ class SortRows(_Unary, frozen=True, eq=False, kw_only=True):
 
     items: tuple[SortItem, ...]
     limit: tuple[Expr, ...] = ()
+    presorted: int = 0
+    """The input is already in the order of this many leading items, so an incremental sort can stop reading early."""
 
 
 class LimitRows(_Unary, frozen=True, eq=False, kw_only=True):
