@@ -20,6 +20,7 @@ from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 
 KeyValue = tuple[bytes, bytes]
+Span = tuple[bytes, bytes]
 Predicate = Callable[[bytes], bool]
 ProgramCompiler = Callable[[bytes], Predicate | ScanReducer]
 """Compiles a scan's `program` into a predicate over an encoded value, or into a reducer of pages. It has a cache."""

@@ -53,3 +53,13 @@ def test_a_sort_in_pieces_is_the_sort() -> None:
     expected = [(g % 5, g % 3, g) for g in range(1, ROWS + 1)]
     expected.sort(key=lambda row: (-row[0], row[1]))
     assert rows == expected
+
+
+def test_others_run_between_scans_that_find_nothing() -> None:
+    async def run() -> int:
+        database = Database()
+        await (await database.session()).execute("CREATE TABLE empty (a int)")
+        sql = "SELECT count(*) FROM generate_series(1, 320) g, LATERAL (SELECT FROM empty WHERE a = g OFFSET 0) e"
+        return (await turns_during(database, sql))[0]
+
+    assert run_async(run()) >= 20

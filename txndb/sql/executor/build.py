@@ -10,11 +10,13 @@ import msgspec
 
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.build_scans import ScanBuilder
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
     batch_filter,
     batch_project,
+    batch_value,
     bounded_project,
     may_widen,
     row_condition,
@@ -28,27 +30,28 @@ from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
-from txndb.sql.executor.operators.inverted_scan import InvertedScan
-from txndb.sql.executor.operators.join import HashJoin, LoopJoin
+from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
+from txndb.sql.executor.operators.lookup_join import LookupJoin
+from txndb.sql.executor.operators.merge_join import MergeJoin
+from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
-from txndb.sql.executor.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
+from txndb.sql.executor.operators.scan import SpanScan, VirtualScan
 from txndb.sql.executor.operators.setop import SetOperation
-from txndb.sql.executor.operators.sort import Order, Sort
+from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_reader
-from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.sizes import short_key
-from txndb.sql.executor.table import TableCodec, table_codec
+from txndb.sql.executor.table import table_codec
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
 from txndb.sql.types import group_key, sort_key
-from txndb.sql.types.core import BOOL
+from txndb.sql.types.core import BOOL, SqlType
 
 
 class Builder:
@@ -104,64 +107,9 @@ class Builder:
         return locking if locking is not None and locking.is_needed else None
 
     def _scan(self, node: ph.IndexScan) -> ops.Operator:
-        locking, scan = self._row_locking(node), self._read(node)
+        locking = self._row_locking(node)
+        scan = ScanBuilder(table_codec(self.catalog, node.table), node, self.gen).build()
         return scan if locking is None else LockingScan(scan, locking)
-
-    def _read(self, node: ph.IndexScan) -> ops.Operator:
-        table = table_codec(self.catalog, node.table)
-        if node.search is not None:
-            whole = self._read(msgspec.structs.replace(node, search=None))
-            inverted = next(one for one in table.inverted if one.id == node.search.index.id)
-            value, test = (
-                row_tuple(self.gen(), (node.search.value,)),
-                batch_filter(self.gen(node), node.filters),
-            )
-            return InvertedScan(table, inverted, node.search, value, test, node.lock, whole)
-        index = table.index_codec(node.index.id)
-        lock = node.lock
-        bounds = self.bounds(table, node)
-        if node.point and index.primary:
-            keep = batch_filter(self.gen(node), node.filters) if node.filters else None
-            return PointScan(table, bounds, keep, lock)
-        lookup = not node.covering
-        program = None
-        if node.filters and not lookup and not node.point:
-            program = make_program(table, index, node.layout, node.filters, self.gen())
-        keep = None
-        if node.filters and program is None:
-            keep = batch_filter(self.gen(node), node.filters)
-        limit = row_tuple(self.gen(), node.limit) if node.limit else None
-        pages = None
-        if not (lookup or node.point or node.reverse or node.limit or node.lock):
-            filters = node.filters if program is not None else ()
-            pages = make_program(table, index, node.layout, filters, self.gen(), AllRows())
-        return SpanScan(
-            table,
-            index,
-            bounds,
-            point=node.point,
-            lookup=lookup,
-            reverse=node.reverse,
-            keep=keep,
-            program=program,
-            limit=limit,
-            lock=lock,
-            pages=pages,
-            used=_used_slots(node),
-        )
-
-    def bounds(self, table: TableCodec, node: ph.IndexScan, below: ph.Physical | None = None) -> BoundsCode:
-        """Compile the bounds of an index scan, which may read the rows of `below`."""
-        index = table.index_codec(node.index.id)
-        b = node.bounds
-        values = row_tuple(self.gen(below), b.equal)
-        list_values = row_tuple(self.gen(below), b.in_list) if b.in_list is not None else None
-        range_values = None
-        if b.low is not None or b.high is not None:
-            null = Const(BOOL, None)
-            flags = (Const(BOOL, b.low is not None), Const(BOOL, b.high is not None))
-            range_values = row_tuple(self.gen(below), (b.low or null, b.high or null, *flags))
-        return BoundsCode(index, b, values, list_values, range_values)
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
         before = self._locking
@@ -220,20 +168,13 @@ class Builder:
 
     def _sort(self, node: ph.SortRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
-        keys = [self._sort_key(node.input, item.expr) for item in node.items]
+        exprs = _keyed([item.expr for item in node.items], sort_key)
+        keys = [self._keys(node.input, [expr]) for expr in exprs]
         order = Order([(item.descending, item.nulls_first) for item in node.items])
+        if node.presorted:
+            presorted = self._keys(node.input, exprs[: node.presorted])
+            return IncrementalSort(self.build(node.input), keys, order, wanted, presorted)
         return Sort(self.build(node.input), keys, order, wanted)
-
-    def _sort_key(self, below: ph.Physical, expr: Expr) -> Batch:
-        """Compile the sort key of an expression. The key of NULL is None."""
-        gen = self.gen(below)
-        source = gen.value(expr)
-        key = sort_key(expr.type)
-        if key is not None:
-            name = gen.temp()
-            source = f"None if ({name} := {source}) is None else {gen.bind(key, 'key')}({name})"
-        made: Batch = gen.function("rows, p, ctx", f"[{source} for r in rows]")
-        return made
 
     def _distinct(self, node: ph.DistinctRows) -> ops.Operator:
         return Distinct(self.build(node.input), self.group_keys(node.input, node.keys))
@@ -243,10 +184,13 @@ class Builder:
     ) -> Batch:
         """Compile hashable keys that are equal exactly when SQL groups the values together. With `join`, a key is None
         if any part is NULL. With `short`, long values are hashed; keys that are compared must agree on `short`."""
-        gen = self.gen(below)
-        parts = [e if (key := group_key(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
+        parts = _keyed(exprs, group_key)
         if short:
             parts = [Call(e.type, "short key", (e,), short_key) for e in parts]
+        return self._keys(below, parts, join=join)
+
+    def _keys(self, below: ph.Physical, parts: Sequence[Expr], *, join: bool = False) -> Batch:
+        gen = self.gen(below)
         if len(parts) == 1:
             body = gen.value(parts[0])
         elif not join:
@@ -298,11 +242,14 @@ class Builder:
             isinstance(scan, ph.IndexScan)
             and isinstance(below, SpanScan)
             and below.pages is not None
-            and below.keep is None
+            and below.table is None
+            and below.limit is None
+            and not below.filters_here
             and can_aggregate_partially(node.keys, node.aggregates)
         ):
             groups = Groups(node.keys, node.aggregates)
-            program = make_program(below.table, below.index, scan.layout, scan.filters, self.gen(), groups)
+            table = table_codec(self.catalog, scan.table)
+            program = make_program(table, below.bounds.index, scan.layout, scan.filters, self.gen(), groups)
             if program is not None:
                 specs = [(a.spec, state_reader(a)) for a in node.aggregates]
                 return FinalAggregate(whole, below, program, len(node.keys), specs)
@@ -362,52 +309,66 @@ class Builder:
 
     # --- joins
 
-    def _condition(self, node: ph.Physical, conditions: Sequence[Expr]) -> Any:
-        if not conditions:
-            return None
-        gen = Codegen(node.layout, self.param_count)
-        return row_condition(gen, conditions)
+    def _pairing(
+        self, kind: str, left: ph.Physical, right: ph.Physical, conditions: Sequence[Expr]
+    ) -> Pairing:
+        test = None
+        if conditions:
+            layout = left.layout | {column: left.width + slot for column, slot in right.layout.items()}
+            gen = Codegen(layout, self.param_count, left.nonnull | right.nonnull)
+            test = gen.function("p, ctx", f"lambda r: {gen.condition(conditions)}")
+        return Pairing(kind, left.width, right.width, test)
+
+    def _sides(
+        self, node: ph.HashJoin | ph.MergeJoin | ph.LoopJoin
+    ) -> tuple[ops.Operator, ops.Operator, Pairing]:
+        left, right = self._input(node.left, node.conditions), self.build(node.right)
+        return left, right, self._pairing(node.kind, node.left, node.right, node.conditions)
+
+    def _hash_keys(self, node: ph.HashJoin) -> tuple[Batch, Batch]:
+        short = _any_wide(node.left_keys, node.right_keys)
+        return (
+            self.group_keys(node.left, node.left_keys, join=True, short=short),
+            self.group_keys(node.right, node.right_keys, join=True, short=short),
+        )
 
     def _hash_join(self, node: ph.HashJoin) -> ops.Operator:
-        short = _any_wide(node.left_keys, node.right_keys)
-        return HashJoin(
-            self._input(node.left, node.conditions),
-            self.build(node.right),
-            kind=node.kind,
-            left_key=self.group_keys(node.left, node.left_keys, join=True, short=short),
-            right_key=self.group_keys(node.right, node.right_keys, join=True, short=short),
-            left_width=node.left.width,
-            right_width=node.right.width,
-            condition=self._condition(node, node.conditions),
+        return HashJoin(*self._sides(node), *self._hash_keys(node))
+
+    def _batched_join(self, node: ph.BatchedJoin) -> ops.Operator:
+        return BatchedJoin(
+            *self._sides(node),
+            *self._hash_keys(node),
+            slot=self.param_count + node.param - OUTER_PARAM,
+            values=batch_value(self.gen(node.left), node.left_keys[0]),
+            value_keys=self.group_keys(node.left, node.left_keys[:1]),
+            stops_early=node.stops_early,
         )
 
+    def _merge_join(self, node: ph.MergeJoin) -> ops.Operator:
+        left = self._keys(node.left, _keyed(node.left_keys, sort_key), join=True)
+        right = self._keys(node.right, _keyed(node.right_keys, sort_key), join=True)
+        return MergeJoin(*self._sides(node), left, right)
+
     def _loop_join(self, node: ph.LoopJoin) -> ops.Operator:
-        return LoopJoin(
-            self._input(node.left, node.conditions),
-            self.build(node.right),
-            kind=node.kind,
-            left_width=node.left.width,
-            right_width=node.right.width,
-            condition=self._condition(node, node.conditions),
-        )
+        return LoopJoin(*self._sides(node))
 
     def _lookup_join(self, node: ph.LookupJoin) -> ops.Operator:
         inner = node.inner
-        table = table_codec(self.catalog, inner.table)
-        index = table.index_codec(inner.index.id)
+        if inner.used is not None:
+            inner = msgspec.structs.replace(inner, used=inner.used.union(*map(columns_of, node.conditions)))
+        scans = ScanBuilder(table_codec(self.catalog, inner.table), inner, self.gen)
         return LookupJoin(
             self._input(node.left, node.conditions),
-            table,
-            index,
-            self.bounds(table, inner, node.left),
-            kind=node.kind,
-            point=inner.point,
-            lookup=not inner.covering,
-            inner_width=inner.width,
-            condition=self._condition(node, node.conditions),
-            lock=inner.lock,
-            locking=self._row_locking(inner),
+            scans.span_scan(node.left, limited=node.kind in ("SEMI", "ANTI")),
+            self._pairing(node.kind, node.left, inner, node.conditions),
+            self._row_locking(inner),
         )
+
+
+def _keyed(exprs: Sequence[Expr], key_of: Callable[[SqlType], Callable[[Any], Any] | None]) -> list[Expr]:
+    """Wrap each expression in the function that makes its values comparable, if its type has one."""
+    return [e if (key := key_of(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
 
 
 def _projection(
@@ -444,13 +405,6 @@ def _over_projection(node: ph.HashAggregate) -> tuple[list[Expr], ph.HashAggrega
     return exprs, msgspec.structs.replace(node, input=rows, keys=keys, aggregates=aggregates)
 
 
-def _used_slots(node: ph.IndexScan) -> frozenset[int] | None:
-    """Return the slots of a scan's rows that are read, or None if all are."""
-    if node.used is None or len(node.used) >= len(node.layout):
-        return None
-    return frozenset(node.layout[column] for column in node.used if column in node.layout)
-
-
 def _is_one_time_filter(node: ph.FilterRows) -> bool:
     return not any(columns_of(c) or is_volatile(c) for c in node.conditions)
 
@@ -477,6 +431,8 @@ _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.ClaimedRows: Builder._claimed,
     ph.WorkingTable: Builder._working,
     ph.HashJoin: Builder._hash_join,
+    ph.BatchedJoin: Builder._batched_join,
+    ph.MergeJoin: Builder._merge_join,
     ph.LoopJoin: Builder._loop_join,
     ph.LookupJoin: Builder._lookup_join,
 }

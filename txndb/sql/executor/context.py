@@ -19,6 +19,8 @@ ROWS_HELD_MAX = 5_000_000
 
 PAUSE_ROWS = 4096
 """An operator yields to the event loop after this many rows, which take a few milliseconds."""
+REQUEST_ROWS = 256
+"""A scan request counts as this many rows, because it may pass over many deleted rows without suspending."""
 
 
 class RowChanges(NamedTuple):
@@ -138,6 +140,13 @@ class ExecContext:
         inner = self.with_params(self.params)
         inner.view = view
         return inner
+
+    def with_outer(self, slots: Sequence[int], values: Sequence[Any]) -> ExecContext:
+        """Return a copy in which outer parameters are set. The slots may lie beyond the present parameters."""
+        params = [*self.params, *[None] * (max(slots) + 1 - len(self.params))]
+        for slot, value in zip(slots, values, strict=True):
+            params[slot] = value
+        return self.with_params(params)
 
     def with_params(self, params: Sequence[Any]) -> ExecContext:
         """Return a copy with other parameters, for a subplan."""

@@ -19,7 +19,7 @@ from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import OneRowPerBatch, Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.expr import Expr
-from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, Physical, Plan
+from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, MergeJoin, Physical, Plan
 
 
 class Effects:
@@ -58,7 +58,7 @@ class Effects:
 
 def with_effects_above(node: Physical) -> Physical:
     """Move an inner join's conditions with side effects to a filter above it, which can stop between two matches."""
-    if not isinstance(node, HashJoin | LookupJoin | LoopJoin) or node.kind != "INNER":
+    if not isinstance(node, HashJoin | LookupJoin | LoopJoin | MergeJoin) or node.kind != "INNER":
         return node
     moved = tuple(one for one in node.conditions if has_side_effects([one]))
     if not moved:

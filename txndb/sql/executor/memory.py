@@ -135,6 +135,10 @@ class MemoryAccount:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release the counted bytes and the scratch file. The account may be used again."""
         self.clear()
         if self._scratch is not None:
             self._scratch.close()
@@ -188,7 +192,7 @@ class StatementRowStore(RowStore):
     def release(self) -> None:
         """Give the memory and the file back."""
         self.rows = []
-        self._hold.__exit__()
+        self._hold.close()
 
     __del__ = release
 

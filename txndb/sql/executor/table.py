@@ -185,6 +185,7 @@ class TableCodec:
             encode if normalize is None else (lambda values, e=encode, n=normalize: e(n(values)))
         )
         self.key_of = self.primary.unique_key
+        self._primary_keys: dict[int, Callable[[Sequence[Row]], list[bytes]]] = {}
         self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.opclasses)
         self.index_values = tuple(
             IndexValues(table, i, self.key_of) for i in table.indexes if virtual_inputs(table, i)
@@ -206,6 +207,22 @@ class TableCodec:
         else:
             keys = codec.unique_keys(rows)
         return list(zip(keys, map(codec.pack, map(codec.entry_values, rows)), strict=True))
+
+    def primary_keys(self, index: IndexCodec) -> Callable[[Sequence[Row]], list[bytes]]:
+        """Return a function that encodes the primary keys of an index's entries."""
+        primary = self.primary
+        if index.primary:
+            return primary.unique_keys
+        if index.id not in self._primary_keys:
+            taken: dict[str, Any] = {
+                "positions": index.pk_slots,
+                "padded": primary.pads,
+                "forms": primary.forms,
+            }
+            self._primary_keys[index.id] = keys_encoder(
+                primary.kinds, primary.descending, primary.prefix, **taken
+            )
+        return self._primary_keys[index.id]
 
     def index_codec(self, index_id: int) -> IndexCodec:
         """The codec of one index."""

@@ -27,7 +27,7 @@ from txndb.sql.plan.expr import (
     is_volatile,
 )
 from txndb.sql.plan.logical import Scan
-from txndb.sql.plan.physical import Bounds, IndexScan, InvertedSearch
+from txndb.sql.plan.physical import Bounds, IndexScan, InvertedSearch, KeyPart
 from txndb.sql.types import gin_keys
 from txndb.sql.types.core import NAME, TEXT, TEXT_OIDS, VARCHAR, type_by_oid
 
@@ -182,7 +182,7 @@ def choose_path(
     ]
     best = min(paths, key=lambda p: (p.cost, p.index.id != scan.table.primary.id))
     made = _build(scan, best)
-    if not best.bounds.prefix_count and (search := next(_searches(scan, constraints), None)) is not None:
+    if not best.bounds.prefix and (search := next(_searches(scan, constraints), None)) is not None:
         whole = _build(scan, _path(scan, scan.table.primary, {}, (), limited=False, whole_row=True))
         made = msgspec.structs.replace(whole, search=search, ordering=(), rows=TABLE_ROWS * EQUAL_SELECTIVITY)
     if scan.expressions and _wants_constants(scan):
@@ -269,7 +269,8 @@ def _path(
             used.append(several.source)
             depth += 1
         break
-    bounds = Bounds(tuple(equal), in_list, spread=spread)
+    several_parts = [] if in_list is None else [KeyPart("array" if spread else "list", in_list)]
+    bounds = Bounds((*(KeyPart("equal", (value,)) for value in equal), *several_parts))
     rows = TABLE_ROWS
     point = index.unique and depth == len(index.columns)
     if point:
@@ -307,13 +308,11 @@ def _range(
     high = next((o for o in options if o.op in ("<", "<=")), None)
     share = (RANGE_SELECTIVITY if low else 1.0) * (RANGE_SELECTIVITY if high else 1.0)
     made = Bounds(
-        bounds.equal,
-        bounds.in_list,
-        low.value if low else None,
+        bounds.prefix,
+        (low.value,) if low else (),
         low is None or low.op == ">=",
-        high.value if high else None,
+        (high.value,) if high else (),
         high is None or high.op == "<=",
-        bounds.spread,
     )
     return made, share, [o.source for o in (low, high) if o is not None]
 
@@ -365,10 +364,10 @@ def _build(scan: Scan, path: _Path) -> IndexScan:
     else:
         layout = {col.id: position for position, col in ids.items()}
         width = table.next_position
-    count = len(path.bounds.equal)
+    count = sum(part.kind == "equal" for part in path.bounds.prefix)
     fixed = frozenset(ids[p].id for p in index.columns[:count])
     ordering: Wanted = ()
-    if path.bounds.in_list is None:
+    if count == len(path.bounds.prefix):
         ordering = tuple(
             (ids[p].id, d != path.reverse)
             for p, d in zip(index.columns[count:], index.descending[count:], strict=True)

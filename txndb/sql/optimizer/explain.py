@@ -245,15 +245,15 @@ def _sort_keys(node: ph.SortRows) -> str:
 def _scan(node: ph.IndexScan) -> tuple[str, list[str]]:
     bounds = node.bounds
     names = [node.table.column_at(p).name for p in node.index.columns]
-    conditions = [f"{n} = {expr_text(e)}" for n, e in zip(names, bounds.equal, strict=False)]
-    depth = len(bounds.equal)
-    if bounds.in_list is not None:
-        conditions.append(f"{names[depth]} {'= ANY' if bounds.spread else 'IN'} ({_list(bounds.in_list)})")
-        depth += 1
-    if bounds.low is not None:
-        conditions.append(f"{names[depth]} {'>=' if bounds.low_inclusive else '>'} {expr_text(bounds.low)}")
-    if bounds.high is not None:
-        conditions.append(f"{names[depth]} {'<=' if bounds.high_inclusive else '<'} {expr_text(bounds.high)}")
+    forms = {"equal": "{} = {}", "list": "{} IN ({})", "array": "{} = ANY ({})"}
+    conditions = [
+        forms[p.kind].format(n, _list(p.values)) for n, p in zip(names, bounds.prefix, strict=False)
+    ]
+    depth = len(bounds.prefix)
+    if bounds.low:
+        conditions.append(f"{names[depth]} {'>=' if bounds.low_inclusive else '>'} {_list(bounds.low)}")
+    if bounds.high:
+        conditions.append(f"{names[depth]} {'<=' if bounds.high_inclusive else '<'} {_list(bounds.high)}")
     how = "Point Get" if node.point else "Index Scan" if conditions else "Full Scan"
     if node.reverse:
         how += " Backward"

@@ -417,8 +417,7 @@ def _hashed_subplan(node: lo.Apply, single: Physical) -> HashedSubPlan | None:
 def _seeks(node: Physical, own: set[int]) -> bool:
     """Whether any of the parameters `own` bounds an index scan in the plan."""
     if isinstance(node, IndexScan):
-        b = node.bounds
-        ends = [*b.equal, *(b.in_list or ()), *(e for e in (b.low, b.high) if e is not None)]
+        ends = node.bounds.exprs()
         return any(isinstance(e, Param) and e.index in own for end in ends for e in walk(end))
     return any(_seeks(child, own) for child in node.inputs())
 
@@ -526,8 +525,9 @@ def _lookup(node: lo.Join, left: Physical, right: Physical) -> Physical | None:
         return None
     probe = replace(scan, filters=(*scan.filters, *usable))
     inner = choose_path(probe)
-    if inner.bounds.in_list is not None or not any(
-        columns_of(e).keys() - by_id.keys() for e in inner.bounds.equal
+    parts = inner.bounds.prefix
+    if any(part.kind != "equal" for part in parts) or not any(
+        columns_of(part.values[0]).keys() - by_id.keys() for part in parts
     ):
         return None
     per_row = 1.0 if inner.point else max(1.0, inner.rows)

@@ -297,8 +297,8 @@ class FinalAggregate(Operator):
     """The definition of each aggregate, and the function that deserializes its state."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        spans = self.scan.pushdown_spans(x)
-        if spans is None:
+        spans = self.scan.bounds.listed((), x)
+        if not spans or not x.view.can_push_down(spans[0][0], spans[-1][1]):
             async for rows in self.whole.batches(x):
                 yield rows
             return

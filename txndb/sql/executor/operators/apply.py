@@ -84,9 +84,7 @@ class Apply(Operator):
         memo: dict[Any, Any] = {}
         if self.first is not None:
             value = memo[_memo_key((), self.forms)] = await self.run_once(x, ())
-            params = list(x.params)
-            params[self.first] = value
-            x = x.with_params(params)
+            x = x.with_outer((self.first,), (value,))
         keyed = self.keyed
         with x.holding() as hold:
             async for batch in self.input.batches(x):
@@ -150,12 +148,7 @@ class Apply(Operator):
 
     async def run_once(self, x: ExecContext, key: Row) -> Any:
         """The subplan's value for these outer values."""
-        inner = x
-        if key:
-            params = list(x.params)
-            for slot, value in zip(self.slots, key, strict=True):
-                params[slot] = value
-            inner = x.with_params(params)
+        inner = x.with_outer(self.slots, key) if key else x
         if self.kind == "exists":
             async for rows in self.subplan.batches(inner):
                 if rows:  # an operator may yield an empty batch

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
-from msgspec import field
-
 from txndb.encoding.keys import prefix_end
-from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -23,18 +20,16 @@ FETCHED_ROWS: Final = 256
 
 
 class InvertedScan(Operator):
-    """Emits the rows that have the rarest term of an alternative and pass `keep`. In a transaction, the lock on that
-    term's entries blocks the writers of any other row that would pass."""
+    """Emits the rows that have the rarest term of an alternative and pass the filter. In a transaction, the lock on
+    that term's entries blocks the writers of any other row that would pass."""
 
     table: TableCodec
     index: InvertedCodec
     search: InvertedSearch
     value: Values
-    keep: Batch
-    lock: Lock
+    fetcher: Fetcher
     whole: Operator
     """The scan of the table, for a condition without terms."""
-    fetcher: Fetcher = field(default_factory=Fetcher)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         (value,) = self.value((), x.params, x.env)
@@ -54,12 +49,10 @@ class InvertedScan(Operator):
                     x.hold(len(keys))
                     seen.update(keys)
                 for first in range(0, len(keys), FETCHED_ROWS):
-                    async for found in self.fetcher.rows(
-                        x, self.table, keys[first : first + FETCHED_ROWS], self.lock
-                    ):
-                        await x.yield_to_loop(8 * len(found))  # looked up one by one, and mostly large
-                        if rows := self.keep(found, x.params, x.env):
-                            yield rows
+                    piece = keys[first : first + FETCHED_ROWS]
+                    await x.yield_to_loop(4 * len(piece))  # the rows are mostly large
+                    async for rows in self.fetcher.rows(x, piece):
+                        yield rows
 
 
 async def _rarest(x: ExecContext, starts: list[bytes]) -> bytes:

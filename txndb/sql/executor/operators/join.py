@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator
+from itertools import repeat
 from typing import Any
 
-from txndb.sql.executor.codegen import Batch, Row
+from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
+from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
 from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
-from txndb.sql.executor.sizes import rows_bytes
-
-Condition = Callable[[Row, Sequence[Any], Any], bool]
+from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 
 
-class _Join(Operator):
+class Join(Operator):
+    """The base of joins of two inputs."""
+
     left: Operator
     right: Operator
-    kind: str
-    left_width: int
-    right_width: int
-    condition: Condition | None
+    pairing: Pairing
 
 
-class HashJoin(_Join):
+class HashJoin(Join):
     """Hashes the right input and probes it with the left. A key is one value or a tuple; NULL matches nothing."""
 
     left_key: Batch
@@ -32,130 +32,71 @@ class HashJoin(_Join):
     unread: bool = False
     """Whether the consumer only counts the rows, so that they may be empty tuples."""
 
-    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        return self._join(x, self.left.batches(x), self.right.batches(x))
+
+    async def _join(
+        self, x: ExecContext, lefts: AsyncIterator[Rows], rights: AsyncIterator[Rows]
+    ) -> AsyncIterator[Rows]:
+        pairing = self.pairing
         with x.holding() as hold:
             right: Rows = []
-            full = False
-            stream = self.right.batches(x)
-            async for batch in stream:
+            async for batch in rights:
                 right += batch
-                if full := hold.add(rows_bytes(batch)):
-                    break
-            if full:
-                async for rows in self._in_parts(x, hold, right, stream):
-                    yield rows
+                if hold.add(rows_bytes(batch)):
+                    async for rows in self._in_parts(x, hold, lefts, right, rights):
+                        yield rows
+                    return
+            if not right and not pairing.keeps_unmatched_left:
                 return
-            if not right and self.kind == "INNER":
-                return
-            table = await self._hashed(x, right)
-            async for batch in self.left.batches(x):
-                async for rows, _ in self._probe(x, table, batch, await x.call(self.left_key, batch)):
-                    yield rows
+            table, marks = HashTable(), pairing.new_marks()
+            for at in range(0, len(right), PAUSE_ROWS):
+                piece = right[at : at + PAUSE_ROWS]
+                table.add(piece, await x.call(self.right_key, piece))
                 await x.yield_to_loop(0)
-            if table.matched is not None:
-                rest = _unmatched(right, table.matched, self.left_width)
-                if rest:
-                    yield rest
-
-    async def _hashed(self, x: ExecContext, right: Rows) -> HashTable:
-        table = HashTable(self.kind == "FULL", plain=self.condition is None and self.kind != "FULL")
-        for first in range(0, len(right), PAUSE_ROWS):
-            piece = right[first : first + PAUSE_ROWS]
-            table.add(piece, await x.call(self.right_key, piece))
-            await x.yield_to_loop(0)
-        return table
-
-    async def _probe(
-        self, x: ExecContext, table: HashTable, batch: Rows, keys: list[Any]
-    ) -> AsyncIterator[tuple[Rows, list[int]]]:
-        """Yield the joined rows for a left batch, and the index of each one's left row."""
-        if table.plain:
-            async for rows in self._probe_plain(x, table, batch, keys):
-                yield rows, []
-            return
-        outer = self.kind in ("LEFT", "FULL")
-        padding = (None,) * self.right_width
-        right, matched, find = table.rows, table.matched, table.places.get
-        condition, p, env = self.condition, x.params, x.env
-        out: Rows = []
-        places: list[int] = []
-        for place, (row, key) in enumerate(zip(batch, keys, strict=True)):
-            before = len(out)
-            found = False
-            for i in find(key, ()) if key is not None else ():
-                joined = row + right[i]
-                if condition is None or condition(joined, p, env):
-                    out.append(joined)
-                    found = True
-                    if matched is not None:
-                        matched[i] = 1
-            if outer and not found:
-                out.append(row + padding)
-            places += [place] * (len(out) - before)
-            if len(out) >= PAUSE_ROWS:
-                yield out, places
-                out, places = [], []
-                await x.yield_to_loop(PAUSE_ROWS)
-        await x.yield_to_loop(len(batch) + len(out))
-        if out:
-            yield out, places
-
-    async def _probe_plain(
-        self, x: ExecContext, table: HashTable, batch: Rows, keys: list[Any]
-    ) -> AsyncIterator[Rows]:
-        find, more = table.first.get, table.more
-        padding = (None,) * self.right_width if self.kind == "LEFT" else None
-        for at in range(0, len(batch), PAUSE_ROWS):
-            pairs = zip(batch[at : at + PAUSE_ROWS], keys[at : at + PAUSE_ROWS], strict=True)
-            if not more and self.unread:
-                piece = keys[at : at + PAUSE_ROWS]
-                yield [()] * (
-                    len(piece) if padding is not None else sum(map(table.first.__contains__, piece))
-                )
-                await x.yield_to_loop(PAUSE_ROWS)
-                continue
-            if not more:
-                yield [row + other for row, key in pairs if (other := find(key, padding)) is not None]
-                await x.yield_to_loop(PAUSE_ROWS)
-                continue
-            out: Rows = []
-            for row, key in pairs:
-                other = find(key, padding)
-                if other is None:
+            counts = self.unread and table.is_unique and pairing.kind == "INNER" and pairing.condition is None
+            async for batch in lefts:
+                keys = await x.call(self.left_key, batch)
+                if counts:
+                    yield [()] * sum(map(table.rows.__contains__, keys))
+                    await x.yield_to_loop(0)
                     continue
-                out.append(row + other)
-                if key in more:
-                    for other in more[key]:
-                        out.append(row + other)
-                        if len(out) >= PAUSE_ROWS:
-                            yield out
-                            out = []
-                            await x.yield_to_loop(PAUSE_ROWS)
-            yield out
-            await x.yield_to_loop(PAUSE_ROWS)
+                async for rows in pairing.join(x, batch, table.find(keys), marks):
+                    yield rows
+            if marks is not None:
+                for at in range(0, len(right), PAUSE_ROWS):
+                    if rest := pairing.rest(right[at : at + PAUSE_ROWS], marks):
+                        yield rest
+                    await x.yield_to_loop(PAUSE_ROWS)
 
     async def _in_parts(
-        self, x: ExecContext, hold: MemoryAccount, right: Rows, stream: AsyncIterator[Rows]
+        self,
+        x: ExecContext,
+        hold: MemoryAccount,
+        batches: AsyncIterator[Rows],
+        right: Rows,
+        stream: AsyncIterator[Rows],
     ) -> AsyncIterator[Rows]:
         """Join a right input that exceeds the budget: partition both inputs by key, join each pair of partitions, and
         merge the results back into the order of the left input."""
-        rights, lefts = Partitions(hold), Partitions(hold)
+        rights, lefts, pairing = Partitions(hold), Partitions(hold), self.pairing
         count = 0
         more: Rows | None = right
         while more is not None:
             for first in range(0, len(more), PAUSE_ROWS):
                 piece = more[first : first + PAUSE_ROWS]
                 for row, key in zip(piece, await x.call(self.right_key, piece), strict=True):
-                    if key is not None or self.kind == "FULL":
+                    if key is not None or pairing.keeps_unmatched_right:
                         await rights.add(key, (count, key, row))
                     count += 1
                 await x.yield_to_loop(len(piece))
+            right.clear()
             hold.clear()
             more = await anext(stream, None)
         count = 0
-        async for batch in self.left.batches(x):
+        async for batch in batches:
             for row, key in zip(batch, await x.call(self.left_key, batch), strict=True):
-                if key is not None or self.kind != "INNER":
+                if key is not None or pairing.keeps_unmatched_left:
                     await lefts.add(key, (count, key, row))
                 count += 1
             await x.yield_to_loop(len(batch))
@@ -163,7 +104,7 @@ class HashJoin(_Join):
         await lefts.finish()
         runs = []
         for mine, others in zip(lefts.refs, rights.refs, strict=True):
-            if mine or (others and self.kind == "FULL"):
+            if mine or (others and pairing.keeps_unmatched_right):
                 runs.append(await written(self._part(x, hold, mine, others, count), hold))
         async for _, rows in merged(runs, INPUT_ORDER):
             yield rows
@@ -171,107 +112,145 @@ class HashJoin(_Join):
     async def _part(
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """Yield the joined rows of one partition, each with its left row's number. Unmatched right rows come last."""
-        given: list[Any] = []
+        """Yield the output of one partition, each row with its left row's number. Lone right rows come last."""
+        table, marks = HashTable(), self.pairing.new_marks()
+        blocks = []
         for ref in rights:
-            given += await hold.read(ref)
-        right = [row for _, _, row in given]
-        table = HashTable(self.kind == "FULL", plain=False)
-        for first in range(0, len(right), PAUSE_ROWS):
-            table.add(
-                right[first : first + PAUSE_ROWS], [key for _, key, _ in given[first : first + PAUSE_ROWS]]
-            )
-            await x.yield_to_loop(PAUSE_ROWS)
+            blocks.append(block := await hold.read(ref))
+            table.add([row for _, _, row in block], [key for _, key, _ in block])
+            await x.yield_to_loop(len(block))
         for ref in lefts:
-            batch = await hold.read(ref)
-            keys = [key for _, key, _ in batch]
-            async for rows, places in self._probe(x, table, [row for _, _, row in batch], keys):
-                yield [[batch[place][0] for place in places]], rows
-        if table.matched is not None:
-            turns = [count + turn for (turn, _, _), hit in zip(given, table.matched, strict=True) if not hit]
-            if turns:
-                yield [turns], _unmatched(right, table.matched, self.left_width)
+            numbers: list[int] = []
+            out: Rows = []
+            for number, key, row in await hold.read(ref):
+                async for rows in self.pairing.join(x, [row], table.find([key]), marks):
+                    numbers += [number] * len(rows)
+                    out += rows
+                    if len(out) >= PAUSE_ROWS:
+                        yield [numbers], out
+                        numbers, out = [], []
+            yield [numbers], out
+        if marks is not None:
+            for block in blocks:
+                rest = [(count + n, one) for n, _, row in block for one in self.pairing.rest([row], marks)]
+                yield [[number for number, _ in rest]], [row for _, row in rest]
+                await x.yield_to_loop(len(block))
 
 
 class HashTable:
-    """The hash table of right rows. With `plain`, only the keys decide a match, so it maps them to rows directly
-    instead of to indexes."""
+    """Maps each key other than NULL to its right rows."""
 
-    __slots__ = ("first", "matched", "more", "places", "plain", "rows")
+    __slots__ = ("is_unique", "rows")
 
-    def __init__(self, full: bool, plain: bool) -> None:
-        self.plain = plain
-        self.first: dict[Any, Row] = {}
-        self.more: dict[Any, Rows] = {}
-        """The other rows of keys that have several."""
-        self.rows: Rows = []
-        self.places: dict[Any, list[int]] = {}
-        self.matched = bytearray() if full else None
+    def __init__(self) -> None:
+        self.rows: dict[Any, Any] = {}
+        """A key's only row is in a tuple, which is cheaper to make. Several rows are in a list."""
+        self.is_unique = True
 
     def add(self, rows: Rows, keys: list[Any]) -> None:
         """Add rows under their keys."""
-        if self.plain:
-            first = self.first
+        table = self.rows
+        if self.is_unique:
+            more = dict(zip(keys, zip(rows), strict=True))
+            self.is_unique = len(more) == len(rows) and table.keys().isdisjoint(more.keys())
+        if self.is_unique:
+            table.update(more)
+        else:
             for key, row in zip(keys, rows, strict=True):
-                if key not in first:
-                    first[key] = row
-                elif key is not None:
-                    self.more.setdefault(key, []).append(row)
-            first.pop(None, None)
-            return
-        if self.matched is not None:
-            self.matched += bytes(len(rows))
-        places = self.places
-        for place, key in enumerate(keys, len(self.rows)):
-            if key is not None:
-                places.setdefault(key, []).append(place)
-        self.rows += rows
+                known = table.get(key)
+                if known is None:
+                    table[key] = (row,)
+                elif type(known) is list:
+                    known.append(row)
+                else:
+                    table[key] = [*known, row]
+        table.pop(None, None)
+
+    def find(self, keys: list[Any]) -> Candidates:
+        """Return the rows of each key."""
+        return list(map(self.rows.get, keys, repeat(())))
 
 
-class LoopJoin(_Join):
+class BatchedJoin(HashJoin, kw_only=True):
+    """A hash join that runs its right input for each batch of left rows, with their keys in a parameter."""
+
+    slot: int
+    values: Batch
+    """Computes the first join key of left rows."""
+    value_keys: Batch
+    """Computes the hashable form of `values`."""
+    stops_early: bool
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        size = FIRST_ROWS if self.stops_early else 0
+        async for batch in self.left.batches(x) if size else _gathered(self.left.batches(x)):
+            while batch:
+                rows, batch = batch[: size or None], batch[size or len(batch) :]
+                size = min(size * GROWTH, PAUSE_ROWS)
+                keys, values = await x.call(self.value_keys, rows), await x.call(self.values, rows)
+                wanted = [
+                    value for value in dict(zip(keys, values, strict=True)).values() if value is not None
+                ]
+                inner = x.with_outer((self.slot,), (wanted,))
+                rights = self.right.batches(inner) if wanted else _streamed([])
+                async for joined in self._join(x, _streamed(rows), rights):
+                    yield joined
+
+
+async def _streamed(rows: Rows) -> AsyncIterator[Rows]:
+    yield rows
+
+
+async def _gathered(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+    """Join small batches, so that the right input runs less often."""
+    rows: Rows = []
+    size = 0
+    async for batch in batches:
+        rows += batch
+        size += rows_bytes(batch)
+        if len(rows) >= PAUSE_ROWS // 4 or size >= BATCH_BYTES:
+            yield rows
+            rows, size = [], 0
+    yield rows
+
+
+class LoopJoin(Join):
     """A nested loop join, which compares every left row with every right row."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        pairing = self.pairing
         with x.holding() as hold:
             right = RowStore(hold)
             await right.fill(self.right.batches(x), x.hold)
-            matched: dict[int, bytearray] | None = {} if self.kind == "FULL" else None
-            padding = (None,) * self.right_width if self.kind in ("LEFT", "FULL") else None
+            marks = pairing.new_marks()
+            matched: list[set[int]] = []
             async for batch in self.left.batches(x):
+                if not right.refs:
+                    async for rows in pairing.join(x, batch, [right.rows] * len(batch), marks):
+                        yield rows
+                    continue
                 for row in batch:
-                    found = False
-                    for number, ref in enumerate((None, *right.refs)):
-                        others = right.rows if ref is None else await hold.read(ref)
-                        hits = None if matched is None else matched.setdefault(number, bytearray(len(others)))
-                        out = self._join(x, row, others, hits)
-                        await x.yield_to_loop(len(others) + 1)
-                        if out:
-                            found = True
-                            yield out
-                    if padding is not None and not found:
-                        yield [row + padding]
-            if matched is None:
-                return
-            for number, ref in enumerate((None, *right.refs)):
-                others = right.rows if ref is None else await hold.read(ref)
-                if rest := _unmatched(others, matched.get(number, bytearray(len(others))), self.left_width):
-                    yield rest
-
-    def _join(self, x: ExecContext, row: Row, others: Rows, matched: bytearray | None) -> Rows:
-        """Join one left row with some right rows, and mark those that match."""
-        condition, p, env = self.condition, x.params, x.env
-        if condition is None and matched is None:
-            return [row + other for other in others]
-        out = []
-        for i, other in enumerate(others):
-            joined = row + other
-            if condition is None or condition(joined, p, env):
-                out.append(joined)
-                if matched is not None:
-                    matched[i] = 1
-        return out
+                    async for rows in pairing.join_one(x, row, _marking(right, marks, matched), marks):
+                        yield rows
+            if marks is not None:
+                number = 0
+                async for others in right.batches(PAUSE_ROWS):
+                    if matched:
+                        marks = {id(others[at]) for at in matched[number]}
+                    number += 1
+                    if rest := pairing.rest(others, marks):
+                        yield rest
+                    await x.yield_to_loop(len(others))
 
 
-def _unmatched(right: Rows, matched: bytearray, left_width: int) -> Rows:
-    padding = (None,) * left_width
-    return [padding + row for row, hit in zip(right, matched, strict=True) if not hit]
+async def _marking(right: RowStore, marks: Marks | None, matched: list[set[int]]) -> AsyncIterator[Rows]:
+    """Yield spilled rows. They are new objects at each reading, so their marks become positions in `matched`."""
+    number = 0
+    async for others in right.batches(PAUSE_ROWS):
+        yield others
+        if marks is not None:
+            if number == len(matched):
+                matched.append(set())
+            matched[number].update([at for at, row in enumerate(others) if id(row) in marks])
+            marks.clear()
+        number += 1

@@ -297,15 +297,20 @@ class Sort(Operator):
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.after(x, 0)
 
-    async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
-        count = None
-        if self.wanted is not None:
-            bounds = self.wanted((), x.params, x.env)
-            count = None if None in bounds else max(0, sum(bounds))
+    def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+        return self._sort(x, self.input.batches(x), self._count(x), skip)
+
+    def _count(self, x: ExecContext) -> int | None:
+        bounds = (None,) if self.wanted is None else self.wanted((), x.params, x.env)
+        return None if None in bounds else max(0, sum(bounds))
+
+    async def _sort(
+        self, x: ExecContext, batches: AsyncIterator[Rows], count: int | None, skip: int
+    ) -> AsyncIterator[Rows]:
         with x.holding() as hold:
             held = SortBuffer(self.order)
             try:
-                files = await self._read(x, held, hold, count)
+                files = await self._read(x, batches, held, hold, count)
                 rows = held.rows
                 if not files and len(rows) <= 2 * SHARE_ROWS:  # the usual case
                     places = self.order.first(held.keys, len(rows), len(rows) if count is None else count)
@@ -326,13 +331,18 @@ class Sort(Operator):
                     await held.free_rows()
 
     async def _read(
-        self, x: ExecContext, held: SortBuffer, hold: MemoryAccount, count: int | None
+        self,
+        x: ExecContext,
+        batches: AsyncIterator[Rows],
+        held: SortBuffer,
+        hold: MemoryAccount,
+        count: int | None,
     ) -> list[Run]:
         """Read the input into memory, or into runs in the scratch file; return those runs."""
         few = count if count is not None and count <= SHARE_ROWS else None
         files: list[Run] = []
         unmeasured: Rows = []
-        async for batch in self.input.batches(x):
+        async for batch in batches:
             first = not held.rows and not files
             for at in range(0, len(batch), SHARE_ROWS):
                 rows = batch[at : at + SHARE_ROWS] if len(batch) > SHARE_ROWS else batch
@@ -366,3 +376,39 @@ class Sort(Operator):
             if skip < len(rows):
                 yield rows[skip:]
             skip = max(0, skip - len(rows))
+
+
+class IncrementalSort(Sort):
+    """Sorts input that is already in the order of the leading keys, which `presorted` computes. Rows are emitted as
+    soon as a later row has other leading keys."""
+
+    presorted: Batch
+
+    def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+        return Operator.after(self, x, skip)
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        count, batches = self._count(x), self.input.batches(x)
+        rest: list[Rows] = [[]]
+        while rest and count != 0:
+            async for rows in self._sort(x, self._whole_groups(x, batches, rest), count, 0):
+                count = None if count is None else count - len(rows)
+                yield rows
+
+    async def _whole_groups(
+        self, x: ExecContext, batches: AsyncIterator[Rows], rest: list[Rows]
+    ) -> AsyncIterator[Rows]:
+        """Yield the rows in `rest`, and the input up to a batch in which a group begins. The last group of that batch
+        is left in `rest`."""
+        first = rest.pop()
+        last = await x.call(self.presorted, first[-1:])
+        yield first
+        async for batch in batches:
+            keys = await x.call(self.presorted, batch)
+            last = last or keys[:1]
+            if keys and keys[-1:] != last:
+                start = keys.index(keys[-1])
+                rest.append(batch[start:])
+                yield batch[:start]
+                return
+            yield batch

@@ -1,0 +1,173 @@
+"""Turns the `Bounds` of an index scan into keys and spans.
+
+The elements of a key are concatenated, and none is a prefix of another. So each part of the bounds is encoded by
+itself, and the product of the sorted parts is in key order. A NULL value matches nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import lru_cache
+from itertools import islice, product
+from math import prod
+from typing import Any, Final
+
+from txndb.encoding.keys import Encoder, decode_element, key_encoder, prefix_end
+from txndb.sql.executor.codegen import Codegen, Row, row_tuple
+from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
+from txndb.sql.executor.table import IndexCodec
+from txndb.sql.plan.physical import Bounds
+from txndb.sql.types.ordering import elements
+from txndb.txn.api import Lock, Span
+
+LISTED_MAX: Final = 1024
+"""At most this many keys or spans are made at once, because the product of several lists may be huge."""
+
+_Choices = list[list[bytes]]
+"""The sorted elements that each leading column may have."""
+_Suffixes = tuple[bytes, bool, bytes, bool]
+"""What follows the leading columns at the start and at the end of a span. A flag moves that bound past all keys that
+begin with it."""
+_ALL: Final = (b"", False, b"", True)
+
+
+@lru_cache(maxsize=256)
+def _element_encoder(kind: str, descending: bool) -> Encoder:
+    return key_encoder((kind,), (descending,))
+
+
+class BoundsCode:
+    """Compiled `Bounds`. The values come from parameters and, in a lookup join, from a left row."""
+
+    def __init__(self, index: IndexCodec, bounds: Bounds, gen: Codegen) -> None:
+        self.index = index
+        self.bounds = bounds
+        self.values: Callable[[Any, Sequence[Any], Any], Row] = row_tuple(gen, bounds.exprs())
+        self.is_single = all(part.kind == "equal" for part in bounds.prefix)
+        """Whether there is at most one key or span."""
+        self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == "skip"
+        self._count = len(bounds.prefix)
+        self._has_range = bool(bounds.low or bounds.high)
+        encode = index.encoder(self._count)
+        plain = not (index.formed or any(index.pads))
+        self.encode: Encoder = encode if plain else lambda values: encode(index.normalize(values))
+        """Encodes the values of all leading columns."""
+
+    def key(self, row: Any, p: Sequence[Any], ctx: Any) -> bytes | None:
+        """Return the one key of a point read with only equalities."""
+        values = self.values(row, p, ctx)
+        return None if None in values else self.encode(values)
+
+    def keys(self, row: Any, x: ExecContext, reverse: bool = False) -> Iterator[list[bytes]]:
+        """Yield the keys of a point read in index order, a few at a time."""
+        keys = self._prefixes(self._choices(self.values(row, x.params, x.env)), reverse)
+        while some := list(islice(keys, LISTED_MAX)):
+            yield some
+
+    def listed(self, row: Any, x: ExecContext) -> list[Span] | None:
+        """Return all spans in key order, or None if they are too many or depend on the data."""
+        if self.skips:
+            return None
+        values = self.values(row, x.params, x.env)
+        suffixes = self._suffixes(values) if self._has_range else _ALL
+        if suffixes is None:
+            return []
+        if self.is_single:
+            leading = values[: self._count]
+            return [] if None in leading else self._spans([self.encode(leading)], suffixes)
+        choices = self._choices(values)
+        if prod(map(len, choices)) > LISTED_MAX:
+            return None
+        return self._spans(list(self._prefixes(choices, False)), suffixes)
+
+    async def spans(self, row: Any, x: ExecContext, reverse: bool = False) -> AsyncIterator[list[Span]]:
+        """Yield the spans in the order of the scan, a few at a time."""
+        if self.is_single:
+            if spans := self.listed(row, x):
+                yield spans
+            return
+        values = self.values(row, x.params, x.env)
+        choices = self._choices(values)
+        suffixes = self._suffixes(values) if self._has_range else _ALL
+        if suffixes is None or not all(choices):
+            return
+        async for first in self._first_elements(x, choices[0], reverse):
+            prefixes = self._prefixes([first, *choices[1:]], reverse)
+            while some := list(islice(prefixes, LISTED_MAX)):
+                if spans := self._spans(some, suffixes):
+                    yield spans
+                await x.yield_to_loop(len(some))
+
+    async def _first_elements(
+        self, x: ExecContext, given: list[bytes], reverse: bool
+    ) -> AsyncIterator[list[bytes]]:
+        """Yield the choices for the first column. A skip scan reads each from the index, and so a transaction locks
+        the gaps between them."""
+        if not self.skips:
+            yield given
+            return
+        index = self.index
+        start, end, offset = index.start, index.end, len(index.prefix)
+        while start < end:
+            pages = x.view.scan(start, end, lock=Lock.NONE, limit=1, reverse=reverse)
+            keys = [key async for page in pages for key, _ in page]
+            if not keys:
+                return
+            prefix = keys[0][: decode_element(keys[0], offset, index.descending[0])[1]]
+            start, end = (start, prefix) if reverse else (prefix_end(prefix), end)
+            yield [prefix[offset:]]
+            await x.yield_to_loop(REQUEST_ROWS)
+
+    def _element(self, at: int, value: Any) -> bytes:
+        index = self.index
+        return _element_encoder(index.kinds[at], index.descending[at])((index.normalize_at(at, value),))
+
+    def _choices(self, values: Row) -> _Choices:
+        choices, taken = [], 0
+        for at, part in enumerate(self.bounds.prefix):
+            given: Sequence[Any] = values[taken : taken + len(part.values)]
+            taken += len(given)
+            if part.kind in ("null", "skip"):
+                choices.append([self.index.null_bound(at)])
+                continue
+            if part.kind == "array":
+                given = elements(given[0] or [])
+            choices.append(sorted({self._element(at, value) for value in given if value is not None}))
+        return choices
+
+    def _prefixes(self, choices: _Choices, reverse: bool) -> Iterator[bytes]:
+        ordered = [some[::-1] for some in choices] if reverse else choices
+        return map(b"".join, product([self.index.prefix], *ordered))
+
+    def _suffixes(self, values: Row) -> _Suffixes | None:
+        """Encode the range. Returns None if a NULL bound makes it empty."""
+        bounds, count = self.bounds, self._count
+        middle = len(values) - len(bounds.high)
+        low = self._bound(values[middle - len(bounds.low) : middle], bounds.low_inclusive)
+        high = self._bound(values[middle:], bounds.high_inclusive)
+        if (bounds.low and not low[0]) or (bounds.high and not high[0]):
+            return None
+        if not bounds.high:  # NULL is above every value
+            high = self.index.null_bound(count), False
+        first, last = (high, low) if self.index.descending[count] else (low, high)
+        return first[0], not first[1], *last
+
+    def _bound(self, values: Row, inclusive: bool) -> tuple[bytes, bool]:
+        """Encode one end of the range. In a row comparison, only the columns before a NULL can make it true."""
+        encoded = b""
+        for at, value in enumerate(values, self._count):
+            if value is None:
+                return encoded, False
+            encoded += self._element(at, value)
+        return encoded, inclusive or not values
+
+    def _spans(self, prefixes: list[bytes], suffixes: _Suffixes) -> list[Span]:
+        first, after_first, last, after_last = suffixes
+        lowest = self.index.start
+        spans = []
+        for prefix in prefixes:
+            start = prefix_end(prefix + first) if after_first else max(prefix + first, lowest)
+            end = prefix_end(prefix + last) if after_last else prefix + last
+            if start < end:
+                spans.append((start, end))
+        return spans
