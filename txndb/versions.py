@@ -61,3 +61,6 @@ class Since:
     """An extension has a descriptor, with its schema, version, owner and comment."""
     RECORDED_OPTIONS: Final = 5
     """Descriptors record options such as storage parameters, and a database's limits on connections."""
+
+    STATISTICS: Final = 6
+    """Table statistics are stored, and nodes exchange their statement statistics."""

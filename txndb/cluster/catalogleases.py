@@ -236,7 +236,7 @@ class NodeLeases:
 
     def __init__(self, node: NodeRole, load: CatalogLoader = load_catalog) -> None:
         self._node = node
-        self._load, self._past = load, DirectLeases(load)
+        self._load, self._past = load, DirectLeases(self._load_past)
         self._held: HeldLease | None = None
         self._shortest_us = node.options.catalog_lease_us
         self.used_ts = Timestamp(0)
@@ -333,6 +333,12 @@ class NodeLeases:
     async def acquire_at(self, view: ReadView) -> CatalogLease:
         """Return the catalog as of a historical view (S2)."""
         return await self._past.acquire_at(view)
+
+    async def _load_past(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
+        """Load a version from the nearer of `known` and the newest leased catalog, so that few descriptors are read."""
+        if self._newest is not None and (known.version if known else 0) < self._newest[0].version <= version:
+            known = self._newest[0]
+        return await self._load(view, version, known)
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
         """Release a user's share. `used_ts` matters if no commit wait has moved the clock past it (D4)."""

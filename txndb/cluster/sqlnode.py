@@ -31,6 +31,7 @@ from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.startup import migrate_definitions, open_session
+from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, Txn
 from txndb.txn.run import run
@@ -128,6 +129,15 @@ class SqlNode:
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """The ranges that overlap [start, end), in key order, as their leaseholders describe them."""
         return await self.control.ranges(start, end)
+
+    async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
+        """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
+        sender, found = self._node.sender, []
+        while start < end:
+            told = await sender.describe(start, sender.deadline_us())
+            found.append(RangeSize(told.descriptor.start, told.descriptor.end, told.bytes))
+            start = told.descriptor.end
+        return found
 
     def on_message(self, sender: NodeId, item: SessionMessage) -> None:
         """Handle a message of the SQL layer from another node."""

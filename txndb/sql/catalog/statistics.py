@@ -7,6 +7,8 @@ from typing import Any, Final
 import msgspec
 
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.types.core import JSONB, TSVECTOR, SqlType
+from txndb.sql.types.ordering import compares
 
 
 class ColumnStatistics(msgspec.Struct, frozen=True, eq=False):
@@ -25,6 +27,17 @@ class ColumnStatistics(msgspec.Struct, frozen=True, eq=False):
     histogram: tuple[Any, ...] = ()
     """Ascending bounds that divide the other values into groups of equal size. For a type without an order, this is a
     sample of those values."""
+    correlation: float | None = None
+    """How closely the order of the values follows that of the primary key, from -1 to 1."""
+
+
+def has_histogram(type_: SqlType) -> bool:
+    """Return whether a type's `histogram` has ascending bounds. If not, it is a sample."""
+    return (
+        compares(type_)
+        and type_.kind not in ("array", "record")
+        and type_.oid not in (JSONB.oid, TSVECTOR.oid)
+    )
 
 
 class TableStatistics(msgspec.Struct, frozen=True, eq=False):
@@ -40,6 +53,44 @@ class TableStatistics(msgspec.Struct, frozen=True, eq=False):
 UNKNOWN_TABLE: Final = TableStatistics(rows=1000.0, row_bytes=100.0)
 
 
+class TableSummary(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A table's size and counters, as they are stored. A time of 0 means never."""
+
+    index_id: int = 0
+    """The id of the primary index when the rows were last counted, or 0. TRUNCATE and rewrites change that id."""
+    counted_us: int = 0
+    rows: int = 0
+    """The last count, plus the rows that were inserted and minus those that were deleted since."""
+    row_bytes: float = 0.0
+    ranges: int = 1
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    changed: int = 0
+    """The number of rows that were written since the last analysis."""
+    analyzed_rows: int = -1
+    analyze_us: int = 0
+    analyze_count: int = 0
+    autoanalyze_us: int = 0
+    autoanalyze_count: int = 0
+    vacuum_us: int = 0
+    vacuum_count: int = 0
+    claimed_by: int = 0
+    claimed_until_us: int = 0
+    """Until this time only the node `claimed_by` analyzes the table automatically."""
+    sequence: int = 0
+    """The place of the summary in the log of stored statistics, or 0 if it is only in memory."""
+
+    @property
+    def analyses(self) -> int:
+        return self.analyze_count + self.autoanalyze_count
+
+    @property
+    def analysis(self) -> tuple[int, int, int]:
+        """A value that identifies the last analysis."""
+        return self.analyses, self.analyze_us, self.autoanalyze_us
+
+
 class StatisticsSource:
     """The statistics that a node has in memory. This base class knows nothing."""
 
@@ -49,3 +100,14 @@ class StatisticsSource:
     def of(self, table: TableDesc) -> TableStatistics:
         """Return a table's statistics without waiting. The result is the same object until they change."""
         return UNKNOWN_TABLE
+
+    def summary(self, table_id: int, reader: object = None) -> TableSummary:
+        """Return a table's size and counters. `reader` is the `table_events` of a transaction, which sees its own
+        analyses."""
+        return TableSummary()
+
+    def analyzed_columns(
+        self, table: TableDesc, inherited: bool, reader: object
+    ) -> dict[int, ColumnStatistics]:
+        """Return the statistics, by position, of a table's own rows or of those of its whole hierarchy."""
+        return {}

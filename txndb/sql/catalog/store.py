@@ -42,6 +42,7 @@ ROWID_KEY: Final = SYSTEM + b"\x03rowid"
 _DESCRIPTOR: Final = SYSTEM + b"\x04"
 _SEQUENCE: Final = SYSTEM + b"\x05"
 _GARBAGE: Final = SYSTEM + b"\x06"
+STATISTICS: Final = SYSTEM + b"\x0e"
 HOLDS: Final = SYSTEM + b"\x0fholds"
 BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The key span of the row id counter, the descriptors and the sequences."""

@@ -1,4 +1,4 @@
-"""DDL in a session: in its transaction, or in one of its own that is replayed while it loses. SPLIT AT and VACUUM."""
+"""DDL in a session: in its transaction, or in one of its own that is replayed while it loses. Also SPLIT AT."""
 
 from __future__ import annotations
 
@@ -6,18 +6,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
+from txndb.errors import FeatureNotSupportedError
 from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
-from txndb.sql.commands.options import check_options
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
-from txndb.sql.ddl.garbage import collect_garbage
-from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.spans import span_of, split_keys
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.parse import ast
-from txndb.sql.parse.keywords import words
 from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.audit import audit_line
@@ -94,30 +89,3 @@ async def alter(
         for key in keys:
             await admin.split(key)
     return Result("ALTER TABLE" if node.kind == "TABLE" else "ALTER INDEX")
-
-
-async def vacuum(
-    session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Any, block: Block | None
-) -> Result:
-    """VACUUM and ANALYZE."""
-    vacuum = isinstance(node, ast.Vacuum)
-    with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
-        check_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
-        may = session.context.info.acl_checker(catalog)
-        for target in node.targets:
-            table = find_table(catalog, session.context.info, target.table)
-            if not (may.owns(table) or may.acts_for(DATABASE_OWNER_ID)):
-                session.notice("WARNING", "01000", f'skipping "{table.name}": it is another role\'s')
-            for name in target.columns:
-                if table.column(name) is None:
-                    raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
-    if vacuum and block is None and may.superuser:
-        await collect_garbage(session.services.kv, on_emptied=session.services.admin.on_emptied)
-    return Result("VACUUM" if vacuum else "ANALYZE")
-
-
-_VACUUM_OPTIONS = words(
-    """full freeze verbose analyze disable_page_skipping skip_locked index_cleanup process_toast truncate parallel
-    buffer_usage_limit"""
-)

@@ -12,7 +12,7 @@ from txndb.sql.commands import backup, cluster
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy.run import start_copy
-from txndb.sql.commands.ddl import alter, run_ddl_statement, splits, vacuum
+from txndb.sql.commands.ddl import alter, run_ddl_statement, splits
 from txndb.sql.commands.explain import explain_columns, explain_statement
 from txndb.sql.commands.lock import lock_tables
 from txndb.sql.commands.prepare import (
@@ -37,6 +37,7 @@ from txndb.sql.commands.transactions import (
     savepoint,
     set_transaction,
 )
+from txndb.sql.commands.vacuum import vacuum
 from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from txndb.errors import LimitError
 from txndb.sql.catalog.descriptors import TableDesc
@@ -36,12 +36,19 @@ class RowChanges(NamedTuple):
 _NOTHING_DEFERRED = Deferred()
 
 
+class RowCounter(Protocol):
+    """The part of a session's transaction that counts written rows for the statistics."""
+
+    def count_rows(self, table_id: int, old: int, new: int) -> None:
+        """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
+
+
 class StatementState:
     """The state that a statement shares with its subqueries."""
 
     __slots__ = ("block", "rows", "triggers", "usage", "watchers")
 
-    block: object
+    block: RowCounter
     """The session's transaction, in which called functions run their statements."""
 
     def __init__(self) -> None:

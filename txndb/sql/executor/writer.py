@@ -30,7 +30,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
-from txndb.txn.api import Lock, Txn
+from txndb.txn.api import Lock, ReadView, Txn
 
 Write = tuple[bytes, bytes]
 
@@ -186,6 +186,7 @@ class RowWriter:
 
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
         """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""
+        x.work.block.count_rows(self.codec.table.id, len(old), len(new))
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
         if self.queues_after_checks and (old or new):
@@ -316,14 +317,16 @@ def txn_of(x: ExecContext) -> Txn:
     return x.txn
 
 
-async def read_index_values(codec: TableCodec, txn: Txn, rows: Rows, lock: Lock = Lock.EXCLUSIVE) -> Rows:
+async def read_index_values(
+    codec: TableCodec, view: ReadView, rows: Rows, lock: Lock = Lock.EXCLUSIVE
+) -> Rows:
     """Return stored rows with the values that their indexes hold for them in the virtual columns."""
     indexes = codec.index_values
     if not indexes:
         return rows
     made: Rows = []
     async for piece in in_turns(len(rows)):
-        found = iter(await txn.get([index.key(rows[i]) for i in piece for index in indexes], lock))
+        found = iter(await view.get([index.key(rows[i]) for i in piece for index in indexes], lock))
         for i in piece:
             cells = list(rows[i])
             for index in indexes:

@@ -21,6 +21,7 @@ from txndb.errors import (
 )
 from txndb.ids import Timestamp
 from txndb.sql.catalog.acl.historical import with_privileges_of
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey, older_spelling
 from txndb.sql.catalog.snapshot import Catalog, write_set
@@ -29,6 +30,8 @@ from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
+from txndb.sql.statistics.cache import TransactionEvents
+from txndb.sql.statistics.summary import Changes, Event
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
 from txndb.versions import Since
 
@@ -50,6 +53,7 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     garbage: int
     deferred: Mark
     pending_notifies: int
+    table_events: int
     writes_refused: bool
     settings: dict[str, str]
     local_settings: dict[str, str | None]
@@ -88,6 +92,7 @@ class Block:
         "services",
         "snapshot",
         "start_settings",
+        "table_events",
         "time_us",
         "txn",
         "uses_sequences",
@@ -129,6 +134,8 @@ class Block:
         """Indexes whose data the transaction's DDL left without a descriptor."""
         self.deferred = Deferred()
         """Deferred constraints, which are checked before the commit."""
+        self.table_events: TransactionEvents = []
+        """The row counts and analyses that go into the statistics when the transaction commits."""
         self.start_settings = dict(settings) if settings is not None else {}
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
@@ -205,6 +212,23 @@ class Block:
         if self.txn is None or self.writes_refused:
             raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
         return self.txn
+
+    def count_rows(self, table_id: int, old: int, new: int) -> None:
+        """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
+        if old or new:
+            self.add_table_event(table_id, Changes(0, old) if old and new else Changes(new, 0, old))
+
+    def add_table_event(self, table_id: int, event: Event) -> None:
+        cache = self.services.statistics.cache
+        cache.add_uncommitted(self.table_events, table_id, event, may_merge=not self.savepoints)
+
+    def _commit_statistics(self) -> None:
+        cache = self.services.statistics.cache
+        if self.table_events:
+            cache.commit(self.table_events)
+        if self.own_ddl and self.catalog is not None and self.base is not None:
+            changed = (now or was for was, now in self.catalog.changes_since(self.base))
+            cache.on_altered(one.id for one in changed if isinstance(one, TableDesc))
 
     async def current_catalog(self, *, past: bool = False) -> Catalog:
         """Return the catalog to bind against: the leased one, or a private one after the transaction's own DDL."""
@@ -355,6 +379,8 @@ class Block:
 
     def release(self) -> None:
         """Release the catalog lease and the transaction's advisory locks."""
+        if self.table_events:
+            self.services.statistics.cache.discard(self.table_events)
         if self.lease is not None:
             # `check_lease` has noted a snapshot's timestamp.
             self.services.leases.release(self.lease, Timestamp(0))
@@ -389,6 +415,7 @@ class Block:
                     if self.advisory_lease is not None:
                         self.txn.commit_within(self.advisory_lease)
                 await self.txn.commit()
+                self._commit_statistics()
         except OutcomeUnknownError:
             for line in self.audited:
                 self.services.statements.log(f"{line} -- outcome unknown")
@@ -435,6 +462,7 @@ class Block:
             garbage=len(self.garbage),
             deferred=self.deferred.mark(),
             pending_notifies=len(self.pending_notifies or ()),
+            table_events=len(self.table_events),
             writes_refused=self.writes_refused,
             settings=dict(settings),
             local_settings=dict(local_settings),
@@ -471,6 +499,7 @@ class Block:
         self.audited = found.audited
         del self.garbage[found.garbage :]
         self.deferred.back_to(found.deferred)
+        self.services.statistics.cache.discard(self.table_events, found.table_events)
         if self.pending_notifies is not None:
             self.pending_notifies.back_to(found.pending_notifies)
         self.writes_refused = found.writes_refused

@@ -27,6 +27,8 @@ from txndb.sql.session.notifications import (
 )
 from txndb.sql.session.registry import Sessions, session_functions
 from txndb.sql.session.statement_stats import Statements
+from txndb.sql.statistics.service import StatisticsService
+from txndb.sql.statistics.sizes import RangeSize
 from txndb.txn.api import KV
 from txndb.txn.tracing import Span
 
@@ -49,6 +51,9 @@ class Admin(Protocol):
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """The ranges that overlap [start, end), in key order."""
+
+    async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
+        """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
         """Note that all entries of a dropped index have been deleted."""
@@ -94,6 +99,10 @@ class NoAdmin:
         raise FeatureNotSupportedError("this server has no ranges to split")
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
+        """Return no ranges."""
+        return []
+
+    async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """Return no ranges."""
         return []
 
@@ -196,6 +205,7 @@ class SqlServices:
         self.statements = Statements(kv.limits.slow_statement_us)
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()
+        self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
         self.server_version = server_version
         self.settings = {"max_connections": str(kv.limits.connections), **(settings or {})}
         """The node's defaults for session parameters, in the form in which SET stores them."""

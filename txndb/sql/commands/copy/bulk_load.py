@@ -34,6 +34,7 @@ class BulkLoader:
         if error is not None:
             raise error
         await self.writer.write(writes)
+        x.work.block.count_rows(self._target.table.id, 0, len(rows))
 
 
 async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | None:

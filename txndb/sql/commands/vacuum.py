@@ -1,0 +1,137 @@
+"""VACUUM and ANALYZE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
+from txndb.sql.catalog.inheritance import hierarchy_of
+from txndb.sql.catalog.parameters import boolean
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.commands.options import check_options
+from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.lookup import column_of, find_table, place_of
+from txndb.sql.parse import ast
+from txndb.sql.parse.keywords import words
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.statistics.service import Reading
+from txndb.sql.statistics.summary import Vacuumed
+
+_ANALYZE_OPTIONS: Final = words("verbose skip_locked buffer_usage_limit")
+_VACUUM_OPTIONS: Final = _ANALYZE_OPTIONS | words(
+    "full freeze analyze disable_page_skipping index_cleanup process_toast truncate parallel"
+)
+
+Target = tuple[TableDesc, Sequence[str]]
+"""A table, and the names of the columns to analyze. No names means all columns."""
+
+
+async def vacuum(
+    session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """Run VACUUM or ANALYZE."""
+    services, is_vacuum = session.services, isinstance(node, ast.Vacuum)
+    tag = "VACUUM" if is_vacuum else "ANALYZE"
+    check_options(tag, node.options, _VACUUM_OPTIONS if is_vacuum else _ANALYZE_OPTIONS)
+    switches = {option.name: boolean(option.value or "on") for option in node.options}
+    analyzes = not is_vacuum or switches.get("analyze")
+    if not analyzes and any(target.columns for target in node.targets):
+        raise sql_error("0A000", "ANALYZE option must be specified when a column list is provided")
+    with reading(services, block) as used:
+        catalog = await used.tracking_catalog()
+        targets = _targets(session, catalog, node.targets, tag.lower())
+        is_superuser = session.context.info.acl_checker(catalog).superuser
+    if is_vacuum and is_superuser:
+        await collect_garbage(services.kv, on_emptied=services.admin.on_emptied)
+    has_written = block is not None and block.txn is not None and bool(block.txn.writes or block.own_ddl)
+    for table, names in targets:
+        if is_vacuum:
+            services.statistics.cache.add(table.id, Vacuumed(services.wall_us()))
+        if analyzes:
+            await _analyze(
+                session, block if has_written else None, table, names, bool(switches.get("verbose"))
+            )
+    if not has_written:
+        await services.statistics.store([table.id for table, _ in targets])
+    return Result(tag)
+
+
+def _targets(
+    session: Session, catalog: Catalog, named: Sequence[ast.VacuumTarget], verb: str
+) -> list[Target]:
+    """Return the tables to process, with the partitions of each. Those of other roles are skipped with a warning."""
+    info = session.context.info
+    found: list[Target] = []
+    if not named:
+        own = catalog.schema(info.temporary, info.database_id) if info.temporary else None
+        tables = catalog.tables(info.database_id)
+        found = [(t, ()) for t in tables if not catalog.is_temporary(t) or (own and t.schema_id == own.id)]
+    for target in named:
+        if (table := _named_table(session, catalog, target.table, verb)) is not None:
+            found += [
+                (one, target.columns) for one in (hierarchy_of(catalog, table) if table.strategy else [table])
+            ]
+    may, allowed = info.acl_checker(catalog), []
+    for table, names in found:
+        if may.owns(table) or may.acts_for(DATABASE_OWNER_ID):
+            _check_columns(table, names)
+            allowed.append((table, names))
+        else:
+            message = f'skipping "{table.name}" --- only table or database owner can {verb} it'
+            session.notice("WARNING", "01000", message)
+    return allowed
+
+
+def _named_table(session: Session, catalog: Catalog, name: ast.Name, verb: str) -> TableDesc | None:
+    """Return the named table. Another kind of relation is skipped with a warning, and a system catalog silently."""
+    info = session.context.info
+    place = place_of(catalog, info, name)
+    found = catalog.relation(*place) or catalog.index(*place)
+    if found is None and session.services.virtual.find(name.schema or "pg_catalog", name.name):
+        return None
+    if found is None or isinstance(found, TableDesc):
+        return find_table(catalog, info, name)
+    message = f'skipping "{name.name}" --- cannot {verb} non-tables or special system tables'
+    session.notice("WARNING", "01000", message)
+    return None
+
+
+def _check_columns(table: TableDesc, names: Sequence[str]) -> None:
+    for at, name in enumerate(names):
+        column_of(table, name)
+        if name in names[:at]:
+            raise sql_error("42701", f'column "{name}" of relation "{table.name}" appears more than once')
+
+
+async def _analyze(
+    session: Session, writer: Block | None, named: TableDesc, names: Sequence[str], verbose: bool
+) -> None:
+    """Analyze a table. The result of a transaction that has written is stored only if that `writer` commits."""
+    services, statistics = session.services, session.services.statistics
+    if writer is not None and writer.txn is not None:
+        source = Reading(writer.txn.unlocked_view(), await writer.tracking_catalog(), services.wall_us())
+    else:
+        source = await statistics.reading()
+    table = source.catalog.by_id(named.id)
+    if not isinstance(table, TableDesc):  # it was dropped meanwhile
+        return
+    if verbose:
+        schema = source.catalog.by_id(table.schema_id)
+        tree = " inheritance tree" if table.strategy else ""
+        session.notice("INFO", "00000", f'analyzing "{schema and schema.name}.{table.name}"{tree}')
+    target = int(session.context.settings.get("default_statistics_target"))
+    event, sampled = await statistics.analyze(
+        source, table, target, names, reader=writer and writer.table_events
+    )
+    if verbose:
+        counts = f"{sampled} rows in sample, {event.size.rows} estimated total rows"
+        session.notice("INFO", "00000", f'"{table.name}": {counts}')
+    if writer is not None:
+        writer.add_table_event(table.id, event)
+    else:
+        statistics.cache.add(table.id, event)

@@ -1,0 +1,1 @@
+"""Table statistics: how they are sampled, stored, cached on each node and refreshed."""

@@ -1,0 +1,136 @@
+"""Analyzes a table: samples its rows, and computes the distributions of its columns and index expressions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.sql.bridge import interruptible, yield_point
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, recorded
+from txndb.sql.catalog.inheritance import storage_tables_of
+from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.table import Row, TableCodec
+from txndb.sql.statistics.columns import (
+    ColumnKey,
+    ColumnRecord,
+    Distributions,
+    keyed_columns,
+)
+from txndb.sql.statistics.distribution import distribution
+from txndb.sql.statistics.sampling import Sample
+from txndb.txn.api import ReadView
+
+ROWS_PER_TARGET: Final = 300
+"""The size of the sample for each entry of a histogram, as in PostgreSQL."""
+SAMPLE_ROWS_MAX: Final = 120_000
+SAMPLE_VALUES_MAX: Final = 3_000_000
+"""The sample of a table with very many columns has fewer rows."""
+RECORDS_BYTES_MAX: Final = 512 * 1024
+"""A table's lists of values are shortened to about this size."""
+
+
+class Analysis(NamedTuple):
+    """The result of analyzing a table. The rows of a partitioned table are those of its partitions."""
+
+    rows: int
+    row_bytes: float
+    sampled: int
+    columns: bytes
+
+
+def storage_parameter(desc: TableDesc | ColumnDesc, name: str) -> str | None:
+    """Return the value, in normal form, of a table's or a column's storage parameter, if it is set."""
+    options = recorded(desc).get("reloptions" if isinstance(desc, TableDesc) else "attoptions", ())
+    value = dict(option.split("=", 1) for option in options).get(name)
+    return None if value is None else STORAGE_PARAMETERS[name].parse(value)
+
+
+async def analyze(
+    view: ReadView,
+    catalog: Catalog,
+    table: TableDesc,
+    default_target: int,
+    names: Collection[str],
+    earlier: Distributions,
+) -> Analysis:
+    """Analyze the named columns, or all if there are no names. The others keep their `earlier` statistics."""
+    analyzer = _Analyzer(view, table, default_target, names)
+    own, inherited = None, None
+    if not table.strategy:
+        own = await analyzer.run([table], "n_distinct")
+    if table.strategy or table.child_ids:
+        inherited = await analyzer.run(storage_tables_of(catalog, table), "n_distinct_inherited")
+    columns = Distributions(
+        _merged(table, earlier.own, own.records) if own else [],
+        _merged(table, earlier.inherited, inherited.records) if inherited else [],
+    )
+    counted = own or inherited
+    assert counted is not None
+    return Analysis(counted.rows, counted.row_bytes, counted.sampled, msgspec.msgpack.encode(columns))
+
+
+def _merged(table: TableDesc, old: list[ColumnRecord], new: list[ColumnRecord]) -> list[ColumnRecord]:
+    """As in PostgreSQL, a column keeps its statistics if it was not analyzed, or if the table is empty."""
+    columns = keyed_columns(table)
+    return list({record.key: record for record in (*old, *new) if record.key in columns}.values())
+
+
+class _Result(NamedTuple):
+    rows: int
+    row_bytes: float
+    sampled: int
+    records: list[ColumnRecord]
+
+
+class _Analyzer:
+    """Computes the statistics of the chosen columns of one table."""
+
+    def __init__(self, view: ReadView, table: TableDesc, default_target: int, names: Collection[str]) -> None:
+        self._view, self._table = view, table
+        self._columns: list[tuple[ColumnKey, ColumnDesc, int]] = []
+        for key, column in keyed_columns(table).items():
+            target = recorded(column).get("attstattarget", -1)
+            if target and (not names or column.name in names):
+                self._columns.append((key, column, default_target if target < 0 else target))
+
+    async def run(self, members: list[TableDesc], distinct_option: str) -> _Result:
+        """Sample the rows of `members`, which are the table or its descendants."""
+        wanted = ROWS_PER_TARGET * max((target for _, _, target in self._columns), default=1)
+        sample = Sample(min(wanted, SAMPLE_ROWS_MAX, SAMPLE_VALUES_MAX // max(1, self._table.next_position)))
+        for member in members:
+            await sample.scan(self._view, TableCodec(member))
+        parts = await sample.decoded(self._view)
+        records = await interruptible(partial(self._records, parts, sample.rows_seen, distinct_option))
+        return _Result(sample.rows_seen, sample.row_bytes, sum(len(rows) for _, rows in parts), records)
+
+    def _records(
+        self, parts: list[tuple[TableCodec, list[Row]]], rows: int, distinct_option: str
+    ) -> list[ColumnRecord]:
+        records = []
+        for key, column, target in self._columns:
+            values = [value for codec, part in parts for value in self._values(column, codec.table, part)]
+            yield_point(len(values))
+            if values:
+                record = distribution(
+                    key, column, values, rows, target, RECORDS_BYTES_MAX // len(self._columns)
+                )
+                given = float(storage_parameter(column, distinct_option) or 0)
+                records.append(replace(record, distinct=given) if given else record)
+        return records
+
+    def _values(self, column: ColumnDesc, member: TableDesc, rows: list[Row]) -> list[Any]:
+        """Return a column's values in rows of the table or of a descendant, which may lack a hidden column."""
+        own = column if member is self._table else member.column(column.name)
+        if own is None or own.type_oid != column.type_oid:
+            return []
+        position = own.position
+        if own.virtual and any(index.where == position for index in member.indexes):
+            return [
+                row[position] is True for row in rows
+            ]  # a partial index stores nothing for the other rows
+        return [row[position] for row in rows]

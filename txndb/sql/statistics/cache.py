@@ -1,0 +1,238 @@
+"""The statistics that a node has in memory: the stored ones, and its own events that are not stored yet.
+
+Nothing here waits. `refresh.Refresher` stores the events, loads what other nodes have stored, and measures tables.
+
+Invariants:
+1. A table's current summary is its entry in `summaries`, after the events in `storing` and then those in `pending`.
+2. Events of open transactions are `provisional`. They affect plans, but no view of another transaction shows them.
+3. An object that `of` has returned is replaced only after an analysis, or when the number of rows has changed by a
+   factor of about 2, because each replacement makes the node plan the table's queries again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.statistics import (
+    UNKNOWN_TABLE,
+    ColumnStatistics,
+    StatisticsSource,
+    TableStatistics,
+    TableSummary,
+)
+from txndb.sql.statistics.columns import (
+    Distributions,
+    column_statistics,
+    decode_distributions,
+    keyed_columns,
+)
+from txndb.sql.statistics.summary import Analyzed, Changes, Event, after, last_columns
+
+ROWS_MIN: Final = 10
+"""A table that was never analyzed is planned with at least this many rows, because it is probably being filled."""
+ROWS_SLACK: Final = 25
+"""This is added to both row counts when they are compared, so that a queue of a few rows is not planned over again."""
+BULK_ROWS: Final = 100
+"""An insert of this many rows affects plans before it commits."""
+LAYOUTS_MAX: Final = 4
+NO_SUMMARY: Final = TableSummary()
+
+TransactionEvents = list[tuple[int, Event]]
+"""The events of an open transaction, each with the id of its table."""
+
+
+def differ_much(rows: float, other_rows: float) -> bool:
+    """Return whether two row counts differ by a factor of about 2."""
+    return not 0.5 <= (rows + ROWS_SLACK) / (other_rows + ROWS_SLACK) <= 2
+
+
+class _Served:
+    """The objects that `of` has returned for a table. Transactions may see it with different columns."""
+
+    __slots__ = ("by_layout", "columns", "is_counted", "last", "planned_rows", "rows", "table")
+
+    def __init__(self, summary: TableSummary, columns: bytes) -> None:
+        self.planned_rows = self.rows = summary.rows
+        self.is_counted = bool(summary.index_id)
+        self.columns = columns
+        self.by_layout: dict[object, TableStatistics] = {}
+        self.table: TableDesc | None = None
+        self.last = UNKNOWN_TABLE
+
+
+class StatisticsCache(StatisticsSource):
+    """The statistics of one node."""
+
+    def __init__(self, wall_us: Callable[[], int]) -> None:
+        self.summaries: dict[int, TableSummary] = {}
+        self.columns: dict[int, bytes] = {}
+        self.storing: dict[int, list[Event]] = {}
+        self.pending: dict[int, list[Event]] = {}
+        self.to_examine: dict[int, None] = {}
+        """The tables that may need to be counted, analyzed or forgotten."""
+        self._provisional: dict[int, list[tuple[TransactionEvents, Event]]] = {}
+        self._served: dict[int, _Served] = {}
+        self._wall_us = wall_us
+
+    # --- reading
+
+    def of(self, table: TableDesc) -> TableStatistics:
+        served = self._served.get(table.id)
+        if served is not None and served.table is table:
+            return served.last
+        summary, columns = self._for_planning(table.id)
+        if served is None:
+            served = self._served[table.id] = _Served(summary, columns)
+        if summary.index_id != table.primary.id:
+            self.to_examine[table.id] = None
+        layout = tuple((key, c.position, c.type_oid, c.fields) for key, c in keyed_columns(table).items())
+        if layout not in served.by_layout:
+            if len(served.by_layout) >= LAYOUTS_MAX:
+                self._replan(table.id)
+                return self.of(table)
+            served.by_layout[layout] = _table_statistics(table, summary, decode_distributions(columns))
+        served.table, served.last = table, served.by_layout[layout]
+        return served.last
+
+    def _events(self, table_id: int, reader: object = None) -> list[Event]:
+        """Return the events that are not stored yet, with the analyses in the transaction whose events are `reader`."""
+        own = [
+            e
+            for owner, e in self._provisional.get(table_id, ())
+            if owner is reader and isinstance(e, Analyzed)
+        ]
+        return [*self.storing.get(table_id, ()), *self.pending.get(table_id, ()), *own]
+
+    def _for_planning(self, table_id: int) -> tuple[TableSummary, bytes]:
+        events = self._events(table_id) + [event for _, event in self._provisional.get(table_id, ())]
+        summary = after(self.summaries.get(table_id, NO_SUMMARY), events)
+        return summary, last_columns(events) or self.columns.get(table_id, b"")
+
+    def summary(self, table_id: int, reader: object = None) -> TableSummary:
+        return after(self.summaries.get(table_id, NO_SUMMARY), self._events(table_id, reader))
+
+    def distributions(self, table_id: int, reader: object = None) -> Distributions:
+        return decode_distributions(
+            last_columns(self._events(table_id, reader)) or self.columns.get(table_id, b"")
+        )
+
+    def analyzed_columns(
+        self, table: TableDesc, inherited: bool, reader: object
+    ) -> dict[int, ColumnStatistics]:
+        found = self.distributions(table.id, reader)
+        return column_statistics(table, found.inherited if inherited else found.own)
+
+    # --- changing
+
+    def add(self, table_id: int, event: Event) -> None:
+        """Queue an event to be stored."""
+        self.pending.setdefault(table_id, []).append(event)
+        self.on_changed(table_id)
+
+    def on_changed(self, table_id: int) -> None:
+        """Replace what `of` returns for a table, if its statistics have changed enough."""
+        served = self._served.get(table_id)
+        if served is not None:
+            summary, columns = self._for_planning(table_id)
+            served.rows = summary.rows
+            is_first_count = bool(summary.index_id) != served.is_counted
+            if (
+                columns is not served.columns
+                or is_first_count
+                or differ_much(served.rows, served.planned_rows)
+            ):
+                self._replan(table_id)
+
+    def _replan(self, table_id: int) -> None:
+        if self._served.pop(table_id, None) is not None:
+            self.generation += 1
+
+    def forget(self, table_id: int) -> None:
+        """Remove the statistics of a dropped table."""
+        for known in (self.summaries, self.columns, self.storing, self.pending):
+            known.pop(table_id, None)
+        self._replan(table_id)
+
+    # --- transactions
+
+    def add_uncommitted(
+        self, events: TransactionEvents, table_id: int, event: Event, *, may_merge: bool
+    ) -> None:
+        """Add an event to those of an open transaction. `may_merge` is false if a savepoint could undo it alone."""
+        if _is_provisional(event):
+            events.append((table_id, event))
+            self._provisional.setdefault(table_id, []).append((events, event))
+            self._on_provisional(table_id, event)
+        elif may_merge and events and events[-1][0] == table_id and _can_merge(events[-1][1], event):
+            events[-1][1].add(event)  # type: ignore[union-attr, arg-type]
+        else:
+            events.append((table_id, event))
+
+    def _on_provisional(self, table_id: int, event: Event) -> None:
+        if isinstance(event, Changes):
+            self._grow(table_id, event.inserted)
+        else:
+            self.on_changed(table_id)
+
+    def _grow(self, table_id: int, rows: int) -> None:
+        served = self._served.get(table_id)
+        if served is not None:
+            served.rows = max(0, served.rows + rows)
+            if differ_much(served.rows, served.planned_rows):
+                self._replan(table_id)
+
+    def commit(self, events: TransactionEvents) -> None:
+        """Queue the events of a transaction that has committed."""
+        now_us = self._wall_us()
+        for table_id, event in events:
+            queued = self.pending.setdefault(table_id, [])
+            if type(event) is not Changes:
+                queued.append(event)
+                continue
+            last = queued[-1] if queued else None
+            if type(last) is not Changes:
+                queued.append(last := Changes())
+            last.add(event)
+            last.last_us = now_us
+            if event.inserted != event.deleted and event.inserted < BULK_ROWS:
+                self._grow(table_id, event.inserted - event.deleted)
+        self.discard(events)
+
+    def discard(self, events: TransactionEvents, first: int = 0) -> None:
+        """Remove a transaction's events from `first` on."""
+        if self._provisional:
+            ended = {id(event): table_id for table_id, event in events[first:] if _is_provisional(event)}
+            for table_id in dict.fromkeys(ended.values()):
+                left = [one for one in self._provisional.pop(table_id, ()) if id(one[1]) not in ended]
+                if left:
+                    self._provisional[table_id] = left
+                self.on_changed(table_id)
+        del events[first:]
+
+    def on_altered(self, table_ids: Iterable[int]) -> None:
+        """Note that a committed DDL has created, changed or dropped these tables."""
+        self.to_examine.update(dict.fromkeys(table_ids))
+
+
+def _is_provisional(event: Event) -> bool:
+    return type(event) is not Changes or event.inserted >= BULK_ROWS
+
+
+def _can_merge(earlier: Event, later: Event) -> bool:
+    """Return whether two events are row counts whose sum is still no bulk insert."""
+    return (
+        type(earlier) is Changes and type(later) is Changes and earlier.inserted + later.inserted < BULK_ROWS
+    )
+
+
+def _table_statistics(table: TableDesc, summary: TableSummary, found: Distributions) -> TableStatistics:
+    if not summary.index_id:
+        return TableStatistics(max(UNKNOWN_TABLE.rows, summary.rows), UNKNOWN_TABLE.row_bytes)
+    return TableStatistics(
+        float(max(summary.rows, 1 if summary.analyses else ROWS_MIN)),
+        summary.row_bytes or UNKNOWN_TABLE.row_bytes,
+        summary.ranges,
+        column_statistics(table, found.inherited if table.strategy else found.own),
+    )

@@ -1,0 +1,82 @@
+"""The stored form of column statistics, and how it is matched with the columns that a table has now."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import msgspec
+
+from txndb.encoding.rows import row_codec
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.statistics import ColumnStatistics
+from txndb.sql.executor.composites import with_composites
+from txndb.sql.executor.table import column_type
+
+ColumnKey = tuple[int, int]
+"""(0, position) for a stored column. The position of a virtual column can change, so its key is the id of its index and
+its place among the inputs of that index."""
+
+
+class ColumnRecord(msgspec.Struct, frozen=True):
+    """`ColumnStatistics` with each value encoded as a row of one column."""
+
+    key: ColumnKey
+    type_oid: int
+    null_fraction: float
+    distinct: float
+    width: int
+    common_values: list[bytes] = []
+    common_frequencies: list[float] = []
+    histogram: list[bytes] = []
+    correlation: float | None = None
+
+
+class Distributions(msgspec.Struct, frozen=True):
+    """The column statistics of a table's own rows, and of its rows together with those of its descendants."""
+
+    own: list[ColumnRecord] = []
+    inherited: list[ColumnRecord] = []
+
+
+_decode: Final = msgspec.msgpack.Decoder(Distributions).decode
+
+
+def decode_distributions(data: bytes) -> Distributions:
+    return _decode(data) if data else Distributions()
+
+
+def keyed_columns(table: TableDesc) -> dict[ColumnKey, ColumnDesc]:
+    """Return the columns that can have statistics. The expressions of an unfinished index have no values yet."""
+    found = {(0, column.position): column for column in table.columns if not column.virtual}
+    for index in table.indexes:
+        for place, column in enumerate(map(table.column_at, index.inputs)):
+            if column.virtual and index.valid:
+                found[index.id, place] = column
+    return found
+
+
+def value_codec(column: ColumnDesc) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
+    """Return the functions that encode and decode one value of a column."""
+    encode, decode = with_composites([(0, column)], row_codec([column_type(column).row_kind]))
+    return lambda value: encode((value,)), lambda data: decode(data)[0]
+
+
+def column_statistics(table: TableDesc, records: Iterable[ColumnRecord]) -> dict[int, ColumnStatistics]:
+    """Decode the records, by position, of those columns that still exist and still have the same type."""
+    columns, found = keyed_columns(table), {}
+    for record in records:
+        column = columns.get(record.key)
+        if column is not None and column.type_oid == record.type_oid:
+            _, decode = value_codec(column)
+            found[column.position] = ColumnStatistics(
+                record.type_oid,
+                record.null_fraction,
+                record.distinct,
+                record.width,
+                tuple(map(decode, record.common_values)),
+                tuple(record.common_frequencies),
+                tuple(map(decode, record.histogram)),
+                record.correlation,
+            )
+    return found

@@ -1,0 +1,170 @@
+"""Computes the distribution of one column from a sample, as `compute_scalar_stats` in PostgreSQL's analyze.c does.
+
+The number of distinct values is the estimator Duj1 of Haas and Stokes, "Estimating the number of classes in a finite
+population" (IBM Research Report RJ 10025).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Sequence
+from itertools import accumulate
+from math import sqrt
+from operator import mul
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.descriptors import ColumnDesc
+from txndb.sql.catalog.statistics import has_histogram
+from txndb.sql.executor.table import column_type
+from txndb.sql.statistics.columns import ColumnKey, ColumnRecord, value_codec
+from txndb.sql.types.core import SqlType
+from txndb.sql.types.ordering import compares, sort_key
+
+T = TypeVar("T")
+WIDTH_MAX: Final = 1024
+"""Wider values count as distinct, and are in no list."""
+EXAMPLES_MAX: Final = 100
+"""The most values that are stored in place of a histogram."""
+NESTED_VALUES_MAX: Final = 3000
+"""Arrays, records and documents are slow to compare, so only this many of them are looked at."""
+PIECE_VALUES: Final = 1000
+"""The number of values that are processed between two yield points."""
+
+
+def distribution(
+    key: ColumnKey, column: ColumnDesc, sample: Sequence[Any], rows: int, target: int, bytes_max: int
+) -> ColumnRecord:
+    """Describe a column from a sample, in primary key order, of its `rows` values. Each list has at most about `target`
+    entries, and together they take at most about `bytes_max`."""
+    type_, (encode, _) = column_type(column), value_codec(column)
+    if not has_histogram(type_):
+        sample = _evenly(sample, NESTED_VALUES_MAX)
+    values = [value for value in sample if value is not None]
+    null_fraction = 1 - len(values) / len(sample)
+    if not values:
+        return ColumnRecord(key, column.type_oid, 1.0, 0.0, max(type_.length, 0))
+    narrow, width, widest = _narrow_values(column, values)
+    target = max(2, min(target, bytes_max // (2 * (widest + 16))))
+    if not compares(type_):
+        examples = list(map(encode, _evenly(narrow, min(target, EXAMPLES_MAX))))
+        return ColumnRecord(key, column.type_oid, null_fraction, 0.0, width, histogram=examples)
+    keys = _sort_keys(type_, narrow)
+    counts, value_of = Counter(keys), dict(zip(keys, narrow, strict=True))
+    yield_point(len(keys))
+    distinct = _distinct(list(counts.values()), len(values), rows * (1 - null_fraction))
+    common = _common(counts, len(values), len(sample), rows, distinct, target)
+    record = ColumnRecord(
+        key,
+        column.type_oid,
+        null_fraction,
+        -distinct / rows if distinct > 0.1 * rows else distinct,
+        width,
+        [encode(value_of[one]) for one in common],
+        [counts[one] / len(sample) for one in common],
+    )
+    if not has_histogram(type_):
+        others = [value for one, value in zip(keys, narrow, strict=True) if one not in common]
+        return replace(record, histogram=list(map(encode, _evenly(others, min(target, EXAMPLES_MAX)))))
+    order = _sorted_places(keys)
+    bounds = _bounds(
+        [one for one in dict.fromkeys(keys[at] for at in order) if one not in common], counts, target
+    )
+    return replace(
+        record, histogram=[encode(value_of[one]) for one in bounds], correlation=_correlation(order)
+    )
+
+
+def _evenly(values: Sequence[T], count: int) -> Sequence[T]:
+    """Return at most `count` of the values, at equal distances."""
+    return values if len(values) <= count else [values[n * len(values) // count] for n in range(count)]
+
+
+def _narrow_values(column: ColumnDesc, values: list[Any]) -> tuple[list[Any], int, int]:
+    """Return the values that are not too wide, the average width of all, and the width of the widest that is left."""
+    length = column_type(column).length
+    if length > 0:
+        return values, length, length
+    encode, _ = value_codec(column)
+    widths: list[int] = []
+    for first in range(0, len(values), PIECE_VALUES):
+        widths += [len(encode(value)) - 1 for value in values[first : first + PIECE_VALUES]]
+        yield_point(PIECE_VALUES // 4)
+    narrow = [value for value, width in zip(values, widths, strict=True) if width <= WIDTH_MAX]
+    return narrow, sum(widths) // len(widths), min(max(widths), WIDTH_MAX)
+
+
+def _sort_keys(type_: SqlType, values: list[Any]) -> list[Any]:
+    """Return keys that order, compare and hash as the values do in SQL."""
+    key = sort_key(type_)
+    if key is None:
+        return values
+    keys = []
+    for value in values:
+        keys.append(key(value))
+        yield_point()
+    return keys
+
+
+def _sorted_places(keys: list[Any]) -> list[int]:
+    """Return the places of the keys in ascending order. Runs are sorted first, so that no step takes long."""
+    places: list[int] = []
+    for first in range(0, len(keys), 8 * PIECE_VALUES):
+        places += sorted(range(first, min(first + 8 * PIECE_VALUES, len(keys))), key=keys.__getitem__)
+        yield_point(8 * PIECE_VALUES)
+    places.sort(key=keys.__getitem__)
+    yield_point(len(keys))
+    return places
+
+
+def _distinct(counts: list[int], sampled: int, total: float) -> float:
+    """Estimate the distinct values among `total`, from the counts of the narrow ones among `sampled`."""
+    wide = sampled - sum(counts)
+    seen, once = len(counts) + wide, counts.count(1) + wide
+    if once == seen:
+        return float(round(total))
+    estimate = sampled * seen / (sampled - once + once * sampled / total)
+    return float(round(max(seen, min(estimate, total))))
+
+
+def _common(
+    counts: Counter[Any], values: int, sampled: int, rows: int, distinct: float, target: int
+) -> dict[Any, None]:
+    """Choose the most common values: all if they fit, and otherwise those that are significantly more common than the
+    rest. The test is that of PostgreSQL's `analyze_mcv_list`."""
+    common = [(key, count) for key, count in counts.most_common(target) if count > 1]
+    if len(common) == len(counts) == distinct or sampled >= rows:
+        return dict.fromkeys(key for key, _ in common)
+    covered = sum(count for _, count in common)
+    while common:
+        count = common[-1][1]
+        covered -= count
+        other_share = (values - covered) / sampled / max(1.0, distinct - (len(common) - 1))
+        in_table = rows * count / sampled
+        variance = sampled * in_table * (rows - in_table) * (rows - sampled) / (rows * rows * (rows - 1))
+        if count > other_share * sampled + 2 * sqrt(variance) + 0.5:
+            break
+        common.pop()
+    return dict.fromkeys(key for key, _ in common)
+
+
+def _bounds(ascending: list[Any], counts: Counter[Any], target: int) -> list[Any]:
+    """Return the keys that divide the values into at most `target` groups of equal size."""
+    groups = min(target, len(ascending) - 1)
+    if groups < 1:
+        return []
+    ends = list(accumulate(map(counts.__getitem__, ascending)))
+    return [ascending[bisect_right(ends, n * (ends[-1] - 1) // groups)] for n in range(groups + 1)]
+
+
+def _correlation(order: list[int]) -> float | None:
+    """Return the correlation between the places of the values in the table and their ranks."""
+    count = len(order)
+    if count < 2:
+        return None
+    total, squares = (count - 1) * count // 2, (count - 1) * count * (2 * count - 1) // 6
+    products: int = sum(map(mul, order, range(count)))
+    return (count * products - total * total) / (count * squares - total * total)

@@ -1,0 +1,173 @@
+"""Keeps a node's cache and the stored statistics in step, and counts and analyzes tables."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from itertools import islice
+from typing import Final, NamedTuple
+
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import storage_tables_of
+from txndb.sql.catalog.leases import CatalogLeases
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.statistics import TableSummary
+from txndb.sql.statistics.analyze import analyze
+from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
+from txndb.sql.statistics.sizes import RangeSizes, index_span, measure
+from txndb.sql.statistics.store import read_columns, read_log, store_events
+from txndb.sql.statistics.summary import Analyzed, Counted, Event, TableSize, after, last_columns
+from txndb.txn.api import KV, ReadView
+from txndb.versions import Since
+
+TABLES_PER_TRANSACTION: Final = 200
+COLUMNS_PER_READ: Final = 16
+
+
+class Reading(NamedTuple):
+    """A view that takes no locks, with its catalog. `at_us` is a time before the view was taken."""
+
+    view: ReadView
+    catalog: Catalog
+    at_us: int
+
+
+class StatisticsService:
+    """The operations on statistics that have to wait."""
+
+    def __init__(
+        self, kv: KV, leases: CatalogLeases, range_sizes: RangeSizes, wall_us: Callable[[], int]
+    ) -> None:
+        self.cache = StatisticsCache(wall_us)
+        self.range_sizes = range_sizes
+        self.on_stored: Callable[[], None] = lambda: None
+        """Tells the other nodes to catch up."""
+        self._kv = kv
+        self._leases = leases
+        self._wall_us = wall_us
+        self._sequence = 0
+        """The last entry of the stored log that the cache has."""
+        self._lock = asyncio.Lock()
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether statistics are stored. Until then each node has only its own."""
+        return self._kv.version_in_use >= Since.STATISTICS
+
+    async def reading(self) -> Reading:
+        """Return a fresh snapshot. It holds no catalog lease, so that no DDL waits for its reader."""
+        at_us, view = self._wall_us(), self._kv.snapshot()
+        return Reading(view, (await self._leases.acquire_at(view)).catalog, at_us)
+
+    # --- counting and analyzing
+
+    async def count(self, reading: Reading, table: TableDesc) -> Counted:
+        """Estimate the size of a table. All of its rows count as changed, because no analysis has seen them."""
+        before = self.cache.summary(table.id)
+        members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
+        sizes = [await measure(reading.view, self.range_sizes, one, one.primary) for one in members]
+        rows = sum(size.entries for size in sizes)
+        row_bytes = sum(size.entries * size.value_bytes for size in sizes) / max(1, rows)
+        growth, changed = self._changes_since(before, table)
+        size = TableSize(
+            table.primary.id, max(0, rows + growth), row_bytes, sum(one.ranges for one in sizes) or 1
+        )
+        return Counted(size, reading.at_us, rows + changed)
+
+    async def analyze(
+        self,
+        reading: Reading,
+        table: TableDesc,
+        default_target: int,
+        names: Collection[str] = (),
+        *,
+        automatic: bool = False,
+        reader: object = None,
+    ) -> tuple[Analyzed, int]:
+        """Analyze the named columns, or all. Return the result and the number of rows in the sample."""
+        before, earlier = self.cache.summary(table.id), self.cache.distributions(table.id, reader)
+        found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
+        members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
+        ranges = sum([len(await self.range_sizes(*index_span(one, one.primary))) for one in members])
+        growth, changed = self._changes_since(before, table)
+        size = TableSize(table.primary.id, max(0, found.rows + growth), found.row_bytes, ranges or 1)
+        changed += before.changed if names else 0
+        return Analyzed(size, reading.at_us, changed, found.columns, automatic), found.sampled
+
+    def _changes_since(self, before: TableSummary, table: TableDesc) -> tuple[int, int]:
+        """Return the growth of a table during a scan, and the number of its changes."""
+        now = self.cache.summary(table.id)
+        if now.counted_us != before.counted_us:
+            return 0, 0
+        return now.rows - before.rows, max(0, now.changed - before.changed)
+
+    # --- storing and loading
+
+    async def store(self, table_ids: Collection[int]) -> None:
+        """Store the pending events of these tables, and remove the statistics of those that were dropped. After a
+        failure the events stay queued, so one whose commit had an unknown outcome may be counted twice."""
+        cache = self.cache
+        async with self._lock:
+            for table_id in table_ids:
+                cache.storing.setdefault(table_id, []).extend(cache.pending.pop(table_id, ()))
+            if not cache.storing:
+                return
+            catalog = (await self.reading()).catalog
+            while cache.storing:
+                await self._store_batch(catalog, self._next_batch())
+
+    def _next_batch(self) -> dict[int, list[Event]]:
+        """Choose the tables for one transaction. It has at most one analysis, which may be large."""
+        batch = {}
+        for table_id, events in islice(self.cache.storing.items(), TABLES_PER_TRANSACTION):
+            batch[table_id] = events
+            if last_columns(events) is not None:
+                break
+        return batch
+
+    async def _store_batch(self, catalog: Catalog, batch: dict[int, list[Event]]) -> None:
+        cache = self.cache
+        shared: dict[int, list[Event]] = {}
+        for table_id, events in batch.items():
+            table = catalog.by_id(table_id)
+            if not isinstance(table, TableDesc):
+                if cache.summaries.get(table_id, NO_SUMMARY).sequence:
+                    shared[table_id] = []
+            elif events and self.is_shared and not catalog.is_temporary(table):
+                shared[table_id] = events
+        if shared:
+            await store_events(self._kv, shared)
+            self.on_stored()
+        for table_id, events in batch.items():
+            del cache.storing[table_id]
+            if not isinstance(catalog.by_id(table_id), TableDesc):
+                cache.forget(table_id)
+            elif events:
+                cache.summaries[table_id] = after(cache.summaries.get(table_id, NO_SUMMARY), events)
+                if (columns := last_columns(events)) is not None:
+                    cache.columns[table_id] = columns
+        if shared:
+            await self._catch_up()
+
+    async def catch_up(self) -> None:
+        """Load what was stored since the last call."""
+        if self.is_shared:
+            async with self._lock:
+                await self._catch_up()
+
+    async def _catch_up(self) -> None:
+        cache, view = self.cache, self._kv.snapshot()
+        entries = list((await read_log(view, self._sequence)).items())
+        for first in range(0, len(entries), COLUMNS_PER_READ):
+            part = entries[first : first + COLUMNS_PER_READ]
+            analyzed = [
+                table_id
+                for table_id, summary in part
+                if summary.analyses and summary.analysis != cache.summaries.get(table_id, NO_SUMMARY).analysis
+            ]
+            columns = await read_columns(view, analyzed) if analyzed else []
+            cache.columns.update((one, data or b"") for one, data in zip(analyzed, columns, strict=True))
+            for table_id, summary in part:
+                cache.summaries[table_id], self._sequence = summary, summary.sequence
+                cache.on_changed(table_id)
+            await asyncio.sleep(0)

@@ -1,0 +1,82 @@
+"""Measures the size of an index without reading all of it.
+
+A range may also hold other tables, and its size on disk includes old versions and is compressed. So the entries of the
+first and the last range are counted. Of the ranges between them, the largest is counted, and the others are taken to
+have as many entries per byte.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.executor.codegen import Codegen
+from txndb.sql.executor.pushdown import Groups, read_groups
+from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.functions import resolve_aggregate
+from txndb.sql.plan.expr import Aggregate
+from txndb.sql.types.core import INT8
+from txndb.txn.api import ReadView
+
+FIRST_ENTRIES: Final = 256
+"""The average size of an entry is taken from this many."""
+
+
+class RangeSize(NamedTuple):
+    start: bytes
+    end: bytes
+    bytes: int
+
+
+class IndexSize(NamedTuple):
+    """The number of an index's entries, the average sizes of their keys and values, and the number of its ranges."""
+
+    entries: int
+    key_bytes: float
+    value_bytes: float
+    ranges: int
+
+
+RangeSizes = Callable[[bytes, bytes], Awaitable[Sequence[RangeSize]]]
+"""Returns the ranges that overlap [start, end), in key order."""
+
+
+def index_span(table: TableDesc, index: IndexDesc) -> tuple[bytes, bytes]:
+    start = index_prefix(table.id, index.id)
+    return start, prefix_end(start)
+
+
+async def measure(view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc) -> IndexSize:
+    """Return the size of an index. The count is exact if the index has at most three ranges."""
+    start, end = index_span(table, index)
+    first = [pair async for batch in view.scan(start, end, limit=FIRST_ENTRIES) for pair in batch]
+    if not first:
+        return IndexSize(0, 0.0, 0.0, 1)
+    key_bytes = sum(len(key) for key, _ in first) / len(first)
+    value_bytes = sum(len(value) for _, value in first) / len(first)
+    if len(first) < FIRST_ENTRIES:
+        return IndexSize(len(first), key_bytes, value_bytes, 1)
+    ranges, codec = await range_sizes(start, end), TableCodec(table)
+    if len(ranges) <= 3:
+        return IndexSize(await _count(view, codec, start, end), key_bytes, value_bytes, max(1, len(ranges)))
+    inner = ranges[1:-1]
+    largest = max(inner, key=lambda one: one.bytes)
+    scale = sum(one.bytes for one in inner) / largest.bytes if largest.bytes else len(inner)
+    entries = round(scale * await _count(view, codec, largest.start, largest.end))
+    entries += await _count(view, codec, start, inner[0].start) + await _count(
+        view, codec, inner[-1].end, end
+    )
+    return IndexSize(entries, key_bytes, value_bytes, len(ranges))
+
+
+async def _count(view: ReadView, codec: TableCodec, start: bytes, end: bytes) -> int:
+    """Count the entries in a span. The program decodes no value, so it serves every index of the table."""
+    count = Aggregate(INT8, "count", (), resolve_aggregate("count", []))
+    program = make_program(codec, codec.primary, {}, (), Codegen({}, 0), Groups((), (count,)))
+    if program is None or not view.can_push_down(start, end):
+        return sum([len(batch) async for batch in view.scan(start, end)])
+    pages = view.scan(start, end, program=program((), None))
+    return sum([read_groups(page)[0][0] async for batch in pages for _, page in batch])

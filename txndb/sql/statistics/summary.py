@@ -1,0 +1,113 @@
+"""A table's size and counters, and the events that change them.
+
+A node queues events, and later applies them to the stored summary in a transaction of its own. So the nodes' counts add
+up, and no statement of a user waits for a counter.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.sql.catalog.statistics import TableSummary
+
+
+class TableSize(msgspec.Struct, frozen=True):
+    """The size of a table's primary index."""
+
+    index_id: int
+    rows: int
+    row_bytes: float
+    ranges: int
+
+
+class Changes(msgspec.Struct, gc=False):
+    """Rows were written. `last_us` is the time at which the last of them committed."""
+
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    last_us: int = 0
+
+    def add(self, other: Changes) -> None:
+        self.inserted += other.inserted
+        self.updated += other.updated
+        self.deleted += other.deleted
+
+    def applied_to(self, old: TableSummary) -> TableSummary:
+        new = replace(
+            old,
+            inserted=old.inserted + self.inserted,
+            updated=old.updated + self.updated,
+            deleted=old.deleted + self.deleted,
+        )
+        if 0 < self.last_us < old.counted_us:  # another node has counted these rows already
+            return new
+        return replace(
+            new,
+            rows=max(0, old.rows + self.inserted - self.deleted),
+            changed=old.changed + self.inserted + self.updated + self.deleted,
+        )
+
+
+class Counted(msgspec.Struct, frozen=True):
+    """The rows were counted as of `at_us`. `changed` is the number of changes that no analysis has seen."""
+
+    size: TableSize
+    at_us: int
+    changed: int
+
+    def applied_to(self, old: TableSummary) -> TableSummary:
+        sizes = msgspec.structs.asdict(self.size)
+        return replace(old, **sizes, counted_us=self.at_us, changed=self.changed)
+
+
+class Analyzed(Counted, frozen=True):
+    """The table was analyzed. `columns` are the encoded distributions (`columns.Distributions`)."""
+
+    columns: bytes
+    automatic: bool
+
+    def applied_to(self, old: TableSummary) -> TableSummary:
+        new = replace(Counted.applied_to(self, old), analyzed_rows=self.size.rows, claimed_until_us=0)
+        if self.automatic:
+            return replace(new, autoanalyze_us=self.at_us, autoanalyze_count=old.autoanalyze_count + 1)
+        return replace(new, analyze_us=self.at_us, analyze_count=old.analyze_count + 1)
+
+
+class Vacuumed(msgspec.Struct, frozen=True):
+    """VACUUM was run on the table."""
+
+    at_us: int
+
+    def applied_to(self, old: TableSummary) -> TableSummary:
+        return replace(old, vacuum_us=self.at_us, vacuum_count=old.vacuum_count + 1)
+
+
+class Claimed(msgspec.Struct, frozen=True):
+    """A node wants to analyze the table. It may, unless another claim is in force or the analysis has been done."""
+
+    node: int
+    at_us: int
+    until_us: int
+    analyses: int
+
+    def applied_to(self, old: TableSummary) -> TableSummary:
+        if old.claimed_until_us > self.at_us or old.analyses != self.analyses:
+            return old
+        return replace(old, claimed_by=self.node, claimed_until_us=self.until_us)
+
+
+Event = Changes | Counted | Vacuumed | Claimed
+
+
+def after(summary: TableSummary, events: list[Event]) -> TableSummary:
+    """Return the summary with these events applied in order."""
+    for event in events:
+        summary = event.applied_to(summary)
+    return summary
+
+
+def last_columns(events: list[Event]) -> bytes | None:
+    """Return the distributions of the last analysis among the events, if there is one."""
+    return next((event.columns for event in reversed(events) if isinstance(event, Analyzed)), None)
