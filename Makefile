@@ -65,6 +65,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/realsizes.py
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/catalog.py
+	$(BIN)/python bench/costs.py
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build *.egg-info

@@ -88,6 +88,8 @@ SCAN_PAGE_US_MAX: Final = 4_000
 """How long a leaseholder scans for one page. Nothing else runs on the node meanwhile."""
 GET_KEYS_MAX: Final = 1024
 """The most keys that one request locks or reads. Bulk loads are split, so that no step outlasts a heartbeat."""
+LOCKED_SPANS_MAX: Final = 64
+"""The most spans that one request locks. The spans of waiting requests are compared pair by pair."""
 CHECKED_LOCKS_MAX: Final = 4096
 """The most locks that one commit request validates. A commit validates in pages, and yields between them."""
 SCAN_PAGE_BYTES_MAX: Final = 1024 * 1024

@@ -64,3 +64,5 @@ class Since:
 
     STATISTICS: Final = 6
     """Table statistics are stored, and nodes exchange their statement statistics."""
+    MULTI_SPAN_SCANS: Final = 6
+    """One request may scan many spans."""

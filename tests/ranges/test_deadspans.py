@@ -45,7 +45,7 @@ def test_the_head_of_a_queue_is_found_at_once_when_many_jobs_are_done() -> None:
     assert first.rows == [(b"k900000", b"job")]
     (span,) = script.at.state.dead.spans
     assert (span.start, span.end) == (b"a", b"k900000")
-    assert holder._reader._walk(head, span.end, NEWEST).examined == 1
+    assert mvcc.scan(script.engine, span.end, head.end, limit=1).examined == 1
     assert holder._reader.page(head, NEWEST) == first
     write(script, b"k900000", None, stamp(4))
     assert holder._reader.page(head, NEWEST).rows == [(b"k900001", b"job")]

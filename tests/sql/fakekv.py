@@ -16,7 +16,8 @@ from txndb.errors import RetryError
 from txndb.ids import Timestamp, make_timestamp
 from txndb.limits import NodeLimits
 from txndb.storage.mvcc import ScanReducer
-from txndb.txn.api import KeyValue, Lock, Predicate, Validity
+from txndb.txn.api import KeyValue, Lock, Predicate, ScanOptions, Span, SpanBatch, Validity
+from txndb.txn.multispan import one_by_one
 from txndb.versions import BINARY_VERSION
 
 BATCH = 256
@@ -142,6 +143,9 @@ class FakeSnapshot:
         if batch:
             yield batch
 
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        return one_by_one(self.scan, spans, options)
+
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         return True
 
@@ -221,6 +225,9 @@ class FakeTxn:
                 batch = []
         if batch:
             yield batch
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        return one_by_one(self.scan, spans, options)
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         return not any(self.writes.irange(start, end, inclusive=(True, False)))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import random
 import tempfile
 from collections.abc import Callable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -105,6 +107,19 @@ def test_the_bounds_of_an_iterator_outlive_the_call(engine: Engine, reverse: boo
         other = [bytes([1]) * (2 + i) for i in range(30) for _ in range(20)]
         assert [len(list(iterator)) for iterator in opened] == [9] * 30
         assert len(other) == 600
+
+
+def test_a_cursor_reads_what_new_iterators_read(engine: Engine) -> None:
+    write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 200, 2)))
+    rng, cursor, at = random.Random(1), engine.cursor(b"190"), 0
+    for _ in range(2000):
+        at = (at + rng.choice([-9, 0, 1, 2, 3, 5, 8, 30])) % 185
+        span, reverse = (b"%03d" % at, b"%03d" % (at + rng.randrange(6))), rng.random() < 0.2
+        count = rng.randrange(1, 4)
+        assert (
+            list(islice(cursor.iterate(*span, reverse=reverse), count))
+            == pairs(engine, *span, reverse)[:count]
+        )
 
 
 def test_sync_and_memtable_flushes_change_nothing_visible(engine: Engine) -> None:

@@ -76,6 +76,8 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """If an older transaction writes in the page, lock only the matching rows and not the span. The gateway reads the
     page again at the commit timestamp. Since cluster version 3."""
     wait_policy: int = BLOCK
+    more: tuple[tuple[bytes, bytes], ...] = ()
+    """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -98,6 +100,16 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """The committing attempt that sends the scan, whose own writes are not waited for. Since cluster version 3."""
     period: Period | None = None
     """If set, the scan returns the versions in this period instead of rows. Since cluster version 3."""
+    more: tuple[tuple[bytes, bytes], ...] = ()
+    """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
+
+
+def hull(request: Scan | SnapshotScan) -> tuple[bytes, bytes]:
+    """Return the smallest span that contains all spans of a scan."""
+    if not request.more:
+        return request.start, request.end
+    starts, ends = zip(*request.more, strict=True)
+    return min(request.start, *starts), max(request.end, *ends)
 
 
 class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -331,6 +343,12 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Only the rows are locked, not the span (`Scan.allow_optimistic`)."""
     versions: bytes = b""
     """For a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
+    more: tuple[Rows, ...] = ()
+    """The first pages of some leading spans of the request's `more`."""
+
+    def covered(self, start: bytes, end: bytes, reverse: bool) -> tuple[bytes, bytes]:
+        """Return the part of the requested span that this page has read."""
+        return (self.resume or start, end) if reverse else (start, self.resume or end)
 
 
 class Ok(msgspec.Struct, frozen=True, array_like=True, tag=3):

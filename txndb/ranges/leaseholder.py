@@ -630,7 +630,7 @@ class Leaseholder:
         return granted
 
     def _on_scan(self, request: api.Scan, handle: Handle) -> api.Response | None:
-        moved = self._moved_span(request.start, request.end)
+        moved = self._moved_span(*api.hull(request))
         if moved is not None:
             return moved
         entry = self._open(request.txn, request.token, request.no_wound)
@@ -638,9 +638,7 @@ class Leaseholder:
             return self._wounded(request.txn.attempt, "its locks were lost", request.start)
         page = self._reader.page(request, NEWEST)
         # The page is read first, so that only what it covers is locked; granted within this step, it still holds.
-        start, end = request.start, request.end
-        if page.resume:
-            start, end = (page.resume, end) if request.reverse else (start, page.resume)
+        start, end = page.covered(request.start, request.end, request.reverse)
         items = self._items_of_page(start, end, page, request.mode)
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
@@ -650,9 +648,11 @@ class Leaseholder:
         passed = passed and all(one.part_of(start, end) is None for one in self.state.prepares.values())
         if passed:
             items = [item for item in items if item[1] is None]
+        for span, other in zip(request.more, page.more, strict=False):
+            items += self._items_of_page(*other.covered(*span, request.reverse), other, request.mode)
         if not self._acquire(entry, items, handle, request):
             return None
-        return api.Rows(entry.token, page.rows, page.newest, page.resume, passed)
+        return api.Rows(entry.token, page.rows, page.newest, page.resume, passed, more=page.more)
 
     @staticmethod
     def _items_of_page(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
@@ -686,7 +686,7 @@ class Leaseholder:
             return ready or None
         at = request.at
         committing = self.locks.committing
-        for key in request.keys:
+        for key in request.keys if self.locks.entries else ():
             for entry in committing(key, None, at):
                 if self._pending(entry, key, key + b"\0") is not None:
                     self._wait_for_part(entry, key, handle, request)
@@ -695,7 +695,7 @@ class Leaseholder:
         return api.ANSWER_TOO_LARGE if found is None else api.Values(b"", found[0], Timestamp(0))
 
     def _on_snapshot_scan(self, request: api.SnapshotScan, handle: Handle) -> api.Response | None:
-        moved = self._moved_span(request.start, request.end)
+        moved = self._moved_span(*api.hull(request))
         if moved is not None:
             return moved
         ready = self._before_snapshot(request, handle)
@@ -712,6 +712,10 @@ class Leaseholder:
             free_until = min(free_until, first)
         if request.period is not None:
             return self._reader.history(request, request.period, free_until)
+        for count, (start, end) in enumerate(request.more if self.locks.entries else ()):
+            if self.locks.committing(start, end, request.at):  # it waits as the first span of a later request
+                request = msgspec.structs.replace(request, more=request.more[:count])
+                break
         if free_until == request.end:
             return self._reader.page(request, request.at)
         page = self._reader.page(msgspec.structs.replace(request, end=free_until), request.at)

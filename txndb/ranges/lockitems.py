@@ -95,7 +95,7 @@ class ItemSet:
         self.points: dict[bytes, int] = {}
         """Each point in its strongest mode."""
         self.spans: list[tuple[bytes, bytes, int]] = []
-        """There are few spans: a scan's request has one."""
+        """There are few spans: at most `LOCKED_SPANS_MAX`."""
         points = self.points
         for start, end, mode in items:
             if end is not None:

@@ -72,7 +72,7 @@ def _keys_of(request: api.Request) -> list[bytes]:
     if isinstance(request, api.Get | api.SnapshotGet):
         return request.keys
     if isinstance(request, api.Scan | api.SnapshotScan):
-        return [request.start, request.end]
+        return list(api.hull(request))
     if isinstance(request, api.OnePhase | api.Prepare):
         return [key for key, _ in (*request.writes, *request.locks)]
     return []

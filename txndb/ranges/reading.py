@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -15,6 +16,7 @@ from txndb.ranges import api
 from txndb.ranges.pages import PageLru
 from txndb.ranges.state import RangeState
 from txndb.storage import history, mvcc
+from txndb.storage.engine import Reader
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
 
 DEAD_PAIRS_MIN: Final = 256
@@ -38,14 +40,22 @@ class ReplicaReader:
         """Return the values as of `at` and the newest version among them, or None as soon as they exceed the size of a
         response: a thousand rows may be gigabytes."""
         newest, size_bytes = 0, 0
-        values: list[bytes | None] = []
-        for key in keys:
-            value, version = mvcc.get(self.state.engine, key, at)
-            newest = max(newest, version)
-            values.append(value)
-            size_bytes += len(value) if value is not None else 0
-            if size_bytes > ANSWER_BYTES_MAX:
-                return None
+        values: list[bytes | None] = [None] * len(keys)
+        reader: Reader = self.state.engine
+        order: Sequence[int] = range(len(keys))
+        if len(keys) > 1:
+            order = sorted(order, key=keys.__getitem__)
+            reader = mvcc.cursor(self.state.engine, keys[order[-1]] + b"\0")
+        get = mvcc.get
+        for place in order:
+            value, version = get(reader, keys[place], at)
+            if version > newest:
+                newest = version
+            if value is not None:
+                values[place] = value
+                size_bytes += len(value)
+                if size_bytes > ANSWER_BYTES_MAX:
+                    return None
         return values, Timestamp(newest)
 
     def gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
@@ -65,14 +75,36 @@ class ReplicaReader:
         return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
 
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
-        """Return a page of the rows that are visible at a timestamp. Spans known to be deleted are skipped."""
+        """Return a page of the rows that are visible at a timestamp, with pages of further spans if there is room."""
+        over_us = self.clock.source.monotonic_us() + SCAN_PAGE_US_MAX
+        first = self._first_page(request, at, over_us)
+        if not request.more or (first.resume and len(first.rows) != request.limit):
+            return first
+        walk = self._walker(request, at, over_us, mvcc.cursor(self.state.engine, api.hull(request)[1]))
+        monotonic_us = self.clock.source.monotonic_us
+        more: list[api.Rows] = []
+        rows, count, size = first.rows, 0, 0
+        for start, end in request.more:
+            count += len(rows)
+            for key, value in rows:
+                size += len(key) + len(value)
+            if count >= SCAN_PAGE_ROWS_MAX or size >= SCAN_PAGE_BYTES_MAX or monotonic_us() >= over_us:
+                break
+            page = walk(start, end)
+            more.append(
+                api.Rows(b"", rows := page.rows, Timestamp(page.max_version_ts), page.resume_key or b"")
+            )
+        return msgspec.structs.replace(first, more=tuple(more))
+
+    def _first_page(self, request: api.Scan | api.SnapshotScan, at: Timestamp, over_us: int) -> api.Rows:
+        """Return a page of the first span. Spans known to be deleted are skipped."""
         start, end, dead = request.start, request.end, self.state.dead
         passed = dead.at(start, at) if dead.spans and not request.reverse else None
         if passed is not None:
             start = min(passed.end, end)
             if start == end:
                 return api.Rows(b"", [], passed.newest, b"")
-        page = self._walk(request, start, at)
+        page = self._walker(request, at, over_us, self.state.engine)(start, end)
         newest = Timestamp(page.max_version_ts)
         if passed is not None:
             newest = max(newest, passed.newest)
@@ -82,28 +114,26 @@ class ReplicaReader:
                 dead.add(start, live, newest, page.examined - len(page.rows))
         return api.Rows(b"", page.rows, newest, page.resume_key or b"")
 
-    def _walk(self, request: api.Scan | api.SnapshotScan, start: bytes, at: Timestamp) -> mvcc.ScanPage:
+    def _walker(
+        self, request: api.Scan | api.SnapshotScan, at: Timestamp, over_us: int, reader: Reader
+    ) -> Callable[[bytes, bytes], mvcc.ScanPage]:
+        """Return a function that reads a page of a span."""
         matches = self._compile(request.program) if request.program else None
-        monotonic_us = self.clock.source.monotonic_us
-        over_us = monotonic_us() + SCAN_PAGE_US_MAX
         if isinstance(matches, mvcc.ScanReducer):
-            return self._reduce(matches, start, request.end, at, over_us)
-        predicate = None if matches is None else (lambda _, value: matches(value))
-        limit = min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX)
-        return mvcc.scan(
-            self.state.engine,
-            start,
-            request.end,
-            at,
-            limit=limit,
-            bytes_max=SCAN_PAGE_BYTES_MAX,
+            return partial(self._reduce, matches, reader, at, over_us)
+        monotonic_us = self.clock.source.monotonic_us
+        return partial(
+            mvcc.scan,
+            reader,
+            ts=at,
+            limit=min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX),
             reverse=request.reverse,
-            predicate=predicate,
+            predicate=None if matches is None else (lambda _, value: matches(value)),
             is_over=lambda: monotonic_us() >= over_us,
         )
 
     def _reduce(
-        self, reducer: mvcc.ScanReducer, start: bytes, end: bytes, at: Timestamp, over_us: int
+        self, reducer: mvcc.ScanReducer, reader: Reader, at: Timestamp, over_us: int, start: bytes, end: bytes
     ) -> mvcc.ScanPage:
         """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
         scanned pages are cached if the read is of current data."""
@@ -118,7 +148,7 @@ class ReplicaReader:
                 rows, reached = page.rows, page.end
                 newest = max(newest, page.newest)
             else:
-                found = mvcc.page(state.engine, start, cache.boundary(start, end), at, reducer.rows_max)
+                found = mvcc.page(reader, start, cache.boundary(start, end), at, reducer.rows_max)
                 rows, reached = found.rows, found.end
                 newest = max(newest, Timestamp(found.newest))
                 if (

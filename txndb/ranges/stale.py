@@ -18,7 +18,7 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
     if isinstance(request, api.SnapshotGet):
         start, end = min(request.keys), max(request.keys) + b"\0"
     else:
-        start, end = request.start, request.end
+        start, end = api.hull(request)
     state = reader.state
     if not state.descriptor.contains_span(start, end):
         return None

@@ -57,6 +57,10 @@ class Reader(Protocol):
 class Engine(Reader, Protocol):
     """An ordered, crash-consistent key-value store."""
 
+    def cursor(self, end: bytes) -> Reader:
+        """Return a reader that makes many short iterations below `end` cheaper, above all in ascending order. It is for
+        use between two writes, and each iteration ends the one before."""
+
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""
 

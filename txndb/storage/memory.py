@@ -18,7 +18,7 @@ import msgspec
 from sortedcontainers import SortedDict
 
 from txndb.errors import StoreError
-from txndb.storage.engine import DELETE, PUT, WriteBatch
+from txndb.storage.engine import DELETE, PUT, Reader, WriteBatch
 
 _IMAGE_NAME = "image.msgpack"
 
@@ -43,6 +43,9 @@ class MemoryEngine:
         scan = _Scan(self._map, start, end, reverse)
         self._open.add(scan)
         return scan
+
+    def cursor(self, end: bytes) -> Reader:
+        return self
 
     # ---- writing
 

@@ -27,7 +27,7 @@ from txndb.encoding.keys import DATA, TIMESTAMP_MAX, data_key, data_span
 from txndb.encoding.rows import join_rows
 from txndb.errors import CorruptionError
 from txndb.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
-from txndb.storage.engine import PUT, Op, Reader, WriteBatch
+from txndb.storage.engine import PUT, Engine, Op, Reader, WriteBatch
 
 WALK_MAX: Final = 8
 """Versions of one key that are walked over before the iterator seeks (a seek costs about as much as ten steps)."""
@@ -123,6 +123,11 @@ def write_all(batch: WriteBatch, writes: Sequence[tuple[bytes, bytes | None]], t
 
 
 # ---- points --------------------------------------------------------------------------------------------------------
+
+
+def cursor(engine: Engine, end: bytes) -> Reader:
+    """Return a reader for many short reads of user keys below `end`."""
+    return engine.cursor(data_span(end, end)[1])
 
 
 def get(reader: Reader, key: bytes, ts: int = TIMESTAMP_MAX) -> tuple[bytes | None, int]:

@@ -43,7 +43,7 @@ from rocksdict import (
 from rocksdict import WriteBatch as RocksBatch
 
 from txndb.errors import CorruptionError, StoreError, TxndbError
-from txndb.storage.engine import DELETE, PUT, WriteBatch
+from txndb.storage.engine import DELETE, PUT, Reader, WriteBatch
 
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 FLUSH_BYTES: Final = 16 * 1024 * 1024
@@ -60,6 +60,7 @@ BACKLOG_MAX: Final = {
     "rocksdb.estimate-pending-compaction-bytes": 64 << 30,
 }
 """The engine is behind with this much unfinished background work. RocksDB's own defaults are much the same."""
+STEPS_BEFORE_SEEK: Final = 6
 _OUT_OF_REACH: Final = 1 << 20
 
 
@@ -100,6 +101,11 @@ class RocksEngine:
         options.set_iterate_upper_bound(end)
         at = self._db.iter(options)  # the view is pinned here, before the first pair is asked for
         return self._backward(at, start, options) if reverse else self._forward(at, start, options)
+
+    def cursor(self, end: bytes) -> Reader:
+        options = ReadOptions()
+        options.set_iterate_upper_bound(end)
+        return _Cursor(self, self._db.iter(options), options)
 
     def _forward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
         """Iterate forwards. The `options` argument keeps the options alive for as long as `at`."""
@@ -244,6 +250,54 @@ class RocksEngine:
     def _poison(self, what: str, error: Exception) -> StoreError:
         self._failed = f"{what} of the store in {self._path} failed: {_words(error)}"
         return StoreError(self._failed)
+
+
+class _Cursor:
+    """A `Reader` that reuses one iterator, because making one costs more than a seek. A seek in turn costs as much as
+    eight steps, so it steps to the next start for as long as that has lain close by."""
+
+    def __init__(self, engine: RocksEngine, at: RdictIter, options: ReadOptions) -> None:
+        self.get, self._engine, self._at, self._options = engine.get, engine, at, options
+        self._moves = at.key, at.value, at.next, at.seek
+        self._passed = b"\xff"
+        """Every key before the iterator's position lies below this one."""
+        self._seeks = 0
+        """The number of seeks since stepping last reached a start."""
+
+    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        key, value, following, seek = self._moves
+        is_ahead, self._passed = start >= self._passed, max(start, end)
+        if reverse:
+            self._passed = b"\xff"
+            yield from self._backward(start, end)
+            return
+        found = None
+        if is_ahead and (self._seeks < 2 or not self._seeks % 16):
+            for _ in range(STEPS_BEFORE_SEEK):
+                if (found := key()) is None or found >= start:
+                    break
+                following()
+        if found is None or found < start:
+            self._seeks += 1
+            seek(start)
+            found = key()
+        else:
+            self._seeks = 0
+        while found is not None and found < end:
+            yield found, value()
+            following()
+            found = key()
+        if found is None:
+            self._engine._must_be_at_the_end(self._at)
+
+    def _backward(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        at = self._at
+        at.seek_for_prev(end)
+        while (found := at.key()) is not None and found >= start:
+            if found < end:
+                yield found, at.value()
+            at.prev()
+        self._engine._must_be_at_the_end(at)
 
 
 def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float:

@@ -21,6 +21,8 @@ from txndb.storage.mvcc import ScanReducer
 
 KeyValue = tuple[bytes, bytes]
 Span = tuple[bytes, bytes]
+SpanBatch = tuple[list[int], list[KeyValue]]
+"""Pairs, and for each the number of its span."""
 Predicate = Callable[[bytes], bool]
 ProgramCompiler = Callable[[bytes], Predicate | ScanReducer]
 """Compiles a scan's `program` into a predicate over an encoded value, or into a reducer of pages. It has a cache."""
@@ -37,6 +39,15 @@ class Lock(enum.IntEnum):
     EXCLUSIVE = 3
     UPDATE = 4
     """The row and its tie are locked exclusively, as by FOR UPDATE and DELETE."""
+
+
+class ScanOptions(NamedTuple):
+    """The arguments of `ReadView.scan` that all spans share."""
+
+    lock: Lock = Lock.NONE
+    limit: int = 0
+    reverse: bool = False
+    program: bytes = b""
 
 
 class LockMark(NamedTuple):
@@ -79,6 +90,10 @@ class ReadView(Protocol):
         an exclusive `lock` each returned key is locked in that mode as well (rule K2).
 
         A program that reduces rows yields one pair per page, with an empty key. It scans forward, without a `limit`."""
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        """Like a `scan` of each span in turn, with few requests. The limit applies to each span. A transaction may lock
+        spans before their pairs are consumed."""
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Whether a program that reduces rows may run over [start, end). All members must know such programs, and the

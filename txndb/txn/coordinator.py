@@ -23,7 +23,10 @@ import sys
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from txndb.errors import (
     AnswerTooLargeError,
@@ -34,17 +37,19 @@ from txndb.errors import (
     UnavailableError,
 )
 from txndb.ids import Timestamp, Token, make_attempt_id
-from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX
+from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX, LOCKED_SPANS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, group_with_ties, tie_of
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn import optimistic_scan
-from txndb.txn.api import Claim, KeyValue, Lock, LockMark, Validity
+from txndb.txn.api import Claim, KeyValue, Lock, LockMark, ScanOptions, Span, SpanBatch, Validity
 from txndb.txn.commit import Commit
 from txndb.txn.gateway import Gateway, must_be_bounded
 from txndb.txn.keyorder import RUN_KEYS, KeyOrder
+from txndb.txn.multispan import MultiSpanScan, one_by_one
+from txndb.txn.readahead import read_ahead
 from txndb.txn.recovery import gather
 from txndb.txn.refilter import is_expression_error, refiltered
 from txndb.txn.routing import Sender
@@ -73,6 +78,10 @@ class Reads:
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Whether a program that reduces rows may run over this span."""
         return self._gateway.version_in_use >= Since.PUSHDOWN
+
+    def has_writes_in(self, start: bytes, end: bytes) -> bool:
+        """Whether buffered writes must be overlaid on the span."""
+        return False
 
     def _refiltered(
         self, error: TxndbError, pages: AsyncIterator[list[KeyValue]], program: bytes, limit: int
@@ -130,10 +139,32 @@ class SnapshotReads(Reads):
         deadline_us = self._sender.deadline_us()
         if len(keys) == 1:
             return await self._get_from(list(keys), at, deadline_us)
-        values: dict[bytes, bytes | None] = {}
-        for _, part in await self.by_range(keys, deadline_us):
-            values.update(zip(part, await self._get_from(list(part), at, deadline_us), strict=True))
-        return [values[key] for key in keys]
+        groups = await self.by_range(sorted(keys), deadline_us)
+        if any(self._sender.may_be_remote(descriptor) for descriptor, _ in groups):
+            found = await gather([self._get_from(list(part), at, deadline_us) for _, part in groups])
+        else:
+            found = [await self._get_from(list(part), at, deadline_us) for _, part in groups]
+        values = dict(zip(chain(*[part for _, part in groups]), chain(*found), strict=True))
+        return list(map(values.__getitem__, keys))
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        """Scan many spans, in several ranges at once."""
+        if self._gateway.version_in_use < Since.MULTI_SPAN_SCANS:
+            return one_by_one(self.scan, spans, options)
+        return MultiSpanScan(self, self._sender, spans, options, parallel=True).batches()
+
+    async def first_pages(
+        self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
+    ) -> list[api.Rows]:
+        """Return the first pages of some leading spans, or nothing if the range has moved."""
+        (start, end), (_, limit, reverse, program) = spans[0], options
+        request = api.SnapshotScan(self.fix(), start, end, limit, reverse, program, more=tuple(spans[1:]))
+        response = await self._read(start, request, self._sender.deadline_us())
+        if isinstance(response, api.Moved):
+            return []
+        if not isinstance(response, api.Rows):
+            raise UnavailableError(f"a leaseholder answered {type(response).__name__} to a scan")
+        return [response, *response.more]
 
     async def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
         """The versions of [start, end) up to the snapshot, in pages."""
@@ -182,8 +213,21 @@ class SnapshotReads(Reads):
     ) -> AsyncIterator[list[KeyValue]]:
         """Pairs in [start, end) that pass `program`, as of the snapshot's timestamp, in batches."""
         at = self.fix()
-        left = limit
+        left, is_long = limit, False
+
+        def read(low: bytes, high: bytes) -> Awaitable[api.Response]:
+            return self._read(
+                low, api.SnapshotScan(at, low, high, 0, False, program), self._sender.deadline_us()
+            )
+
         while start < end:
+            if is_long:
+                async for pages, reached in read_ahead(self._gateway, read, start, end):
+                    start = reached
+                    for rows in filter(None, pages):
+                        yield rows
+                if start >= end:
+                    return
             deadline_us = self._sender.deadline_us()
             descriptor = await route_end(self._sender, start, end, reverse, deadline_us)
             low, high = max(start, descriptor.start), min(end, descriptor.end)
@@ -208,6 +252,7 @@ class SnapshotReads(Reads):
                     if left <= 0:
                         return
             if start < end:
+                is_long = not (limit or reverse) and self._sender.may_be_remote(descriptor)
                 await asyncio.sleep(0)  # a local page never suspends, so yield between pages, even empty ones
 
 
@@ -732,7 +777,7 @@ class Transaction(Reads):
                 continue
             if not isinstance(response, api.Rows):
                 raise self.lost(response)
-            covered = (response.resume or low, high) if reverse else (low, response.resume or high)
+            covered = response.covered(low, high, reverse)
             self._remember_page(descriptor, response, covered, request)
             start, end = advance(start, end, low, high, response.resume, reverse)
             rows = response.rows
@@ -749,6 +794,38 @@ class Transaction(Reads):
                 return
             if start < end:
                 await asyncio.sleep(0)
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        """Scan many spans, one range at a time, because deadlock detection follows one request of a transaction. Scans
+        that may be optimistic, or would wait for all spans at once without an age, get a request for each span."""
+        apart = self.no_wound or (options.program and _mode(options.lock) == EXCLUSIVE)
+        if apart or self._gateway.version_in_use < Since.MULTI_SPAN_SCANS:
+            return one_by_one(self.scan, spans, options)
+        return MultiSpanScan(self, self._sender, spans, options, parallel=False).batches()
+
+    async def first_pages(
+        self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
+    ) -> list[api.Rows]:
+        """Lock and return the first pages of some leading spans, or nothing if the range has moved."""
+        self._check_not_wounded()
+        (start, end), (lock, limit, reverse, program) = spans[0], options
+        waits = self.lock_wait_us, self.no_wound, False, self._wait_policy
+        token, more = self.token_for(descriptor), tuple(spans[1:LOCKED_SPANS_MAX])
+        request = api.Scan(self.meta, token, start, end, _mode(lock), limit, reverse, program, *waits, more)
+        response = await self._request_locks(start, request, self._sender.deadline_us())
+        if isinstance(response, api.Moved):
+            return []
+        if not isinstance(response, api.Rows):
+            raise self.lost(response)
+        pages = [response, *(replace(page, token=response.token) for page in response.more)]
+        for span, page in zip(spans, pages, strict=False):
+            self._remember_page(descriptor, page, page.covered(*span, reverse), request)
+        if lock is Lock.UPDATE:
+            await self.lock([tie_of(key) for page in pages for key, _ in page.rows])
+        return pages
+
+    def has_writes_in(self, start: bytes, end: bytes) -> bool:
+        return bool(self.writes and self.buffered(start, end))
 
     def _may_scan_optimistically(self) -> bool:
         if self._is_replay or self.no_wound or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
@@ -982,6 +1059,9 @@ class UnlockedRead(SnapshotReads):
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         return self._txn.can_push_down(start, end)
+
+    def has_writes_in(self, start: bytes, end: bytes) -> bool:
+        return self._txn.has_writes_in(start, end)
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         writes = self._txn.writes

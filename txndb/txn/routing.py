@@ -201,6 +201,10 @@ class Sender:
             found = self.cache.find(key)
         return found.descriptor
 
+    def may_be_remote(self, descriptor: RangeDescriptor) -> bool:
+        """Whether another node may be the one that answers for this range."""
+        return any(node_of(replica) != self.client.node for replica in descriptor.replicas)
+
     async def send(
         self, key: bytes, request: api.Request, deadline_us: int, sending: Transmissions | None = None
     ) -> api.Response:

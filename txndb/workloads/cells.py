@@ -71,7 +71,8 @@ class Named:
         )
 
     async def read(self, execute: Execute, row: int, *, lock: bool = False) -> int | None:
-        return _only(await execute(f"SELECT v FROM {self.name} WHERE name = $1{_for(lock)}", (f"row {row}",)))
+        sql = f"SELECT v FROM {self.name} WHERE name IN ('none', $1){_for(lock)}"  # two spans in one request
+        return _only(await execute(sql, (f"row {row}",)))
 
     async def write(self, execute: Execute, row: int, value: int) -> None:
         name = f"row {row}"
@@ -134,7 +135,7 @@ class Rows:
         return (table,)
 
     async def read(self, execute: Execute, row: int, *, lock: bool = False) -> list[int]:
-        sql = f"SELECT v FROM {self.name} WHERE k = $1 ORDER BY pos{_for(lock)}"
+        sql = f"SELECT v FROM {self.name} WHERE k IN (-1, $1) ORDER BY pos{_for(lock)}"
         return [int(found) for (found,) in (await execute(sql, (row,))).rows]
 
     async def write(self, execute: Execute, row: int, value: int) -> None:

@@ -16,7 +16,7 @@ from random import Random
 from typing import Final
 
 from txndb.errors import StoreError, UnavailableError
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import Engine, Reader, WriteBatch
 
 _COPY_PAIRS: Final = 4096
 _LAST: Final = b"\xff" * 64
@@ -113,6 +113,9 @@ class CrashEngine:
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self._engine.iterate(start, end, reverse=reverse)
+
+    def cursor(self, end: bytes) -> Reader:
+        return self._engine.cursor(end)
 
     def write(self, batch: WriteBatch) -> None:
         self._check()

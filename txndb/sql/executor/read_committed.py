@@ -16,7 +16,7 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
-from txndb.txn.api import KeyValue, Lock, Txn
+from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch, Txn
 
 KeysOf = Callable[[Rows], list[bytes]]
 _STRONGEST_FIRST: Final = sorted(Lock, reverse=True)[:-1]
@@ -53,6 +53,12 @@ class StatementView:
             if lock:
                 self._want(pairs, lock)
             yield pairs
+
+    async def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        async for numbers, pairs in self._unlocked.scan_spans(spans, options):
+            if options.lock:
+                self._want(pairs, options.lock)
+            yield numbers, pairs
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Pushdown is possible in spans that the transaction has not written to."""

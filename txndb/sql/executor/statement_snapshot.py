@@ -21,8 +21,9 @@ from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import row_writes
-from txndb.txn.api import KeyValue, Lock, ReadView
+from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch
 from txndb.txn.keyorder import KeyOrder
+from txndb.txn.multispan import one_by_one
 
 
 class StatementSnapshot:
@@ -115,6 +116,9 @@ class StatementSnapshot:
             value = self._before[key]
             if value is not None and (not program or passes(value)):
                 yield key, value
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        return one_by_one(self.scan, spans, options)
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Pushdown is never possible, because a write may come between two pages."""

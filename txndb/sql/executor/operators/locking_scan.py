@@ -25,7 +25,8 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.plan.physical import IndexScan
-from txndb.txn.api import KeyValue, Lock, ReadView, Txn
+from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn
+from txndb.txn.multispan import one_by_one
 
 TiesOf = Callable[[Sequence[bytes | None]], list[bytes]]
 """A function that returns the ties of stored rows."""
@@ -147,3 +148,6 @@ class _LockingView:
                 if lock and self._locking.ties is not None:
                     await self._txn.lock(self._locking.ties([value for _, value in page]))
             yield page
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        return one_by_one(self.scan, spans, options)

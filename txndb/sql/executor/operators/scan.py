@@ -19,7 +19,7 @@ from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.sizes import BATCH_BYTES
-from txndb.txn.api import KeyValue, Lock, Span
+from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
 
 T = TypeVar("T")
 Values = Callable[[Any, Sequence[Any], Any], Row]
@@ -209,27 +209,27 @@ class SpanScan(Operator):
         entries, keep = self.entries.decode_page(page), self.entries.keep
         return keep(entries, x.params, x.env) if keep is not None and entries else entries
 
-    def pairs(
-        self, x: ExecContext, spans: list[Span], limit: int
-    ) -> AsyncIterator[tuple[list[int], list[KeyValue]]]:
-        """Yield up to `limit` stored entries of each span, in batches, with the number of each entry's span."""
+    def pairs(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[SpanBatch]:
+        """Yield up to `limit` stored entries of each span."""
         program = b"" if self.program is None else self.program(x.params, x.env)
-        return scan_spans(x, spans, self.entries.lock, limit, self.reverse, program)
+        return scan_spans(x, spans, ScanOptions(self.entries.lock, limit, self.reverse, program))
 
 
-async def scan_spans(
-    x: ExecContext, spans: Sequence[Span], lock: Lock, limit: int, reverse: bool, program: bytes
-) -> AsyncIterator[tuple[list[int], list[KeyValue]]]:
-    """Scan spans in the given order. Requests count as work even if they find nothing."""
-    for number, (start, end) in enumerate(spans):
-        await x.yield_to_loop(REQUEST_ROWS)
-        async for pairs in x.view.scan(start, end, lock=lock, limit=limit, reverse=reverse, program=program):
-            yield [number] * len(pairs), pairs
+async def scan_spans(x: ExecContext, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+    """Scan spans in the given order. A request counts as work even if it finds nothing."""
+    await x.yield_to_loop(REQUEST_ROWS + 8 * len(spans))
+    if len(spans) != 1:
+        async for batch in x.view.scan_spans(spans, options):
+            yield batch
+        return
+    lock, limit, reverse, program = options
+    async for pairs in x.view.scan(*spans[0], lock=lock, limit=limit, reverse=reverse, program=program):
+        yield [0] * len(pairs), pairs
 
 
 async def program_results(x: ExecContext, spans: Sequence[Span], program: bytes) -> AsyncIterator[bytes]:
     """Yield the results of a pushed-down program, page by page."""
-    async for _, pairs in scan_spans(x, spans, Lock.NONE, 0, False, program):
+    async for _, pairs in scan_spans(x, spans, ScanOptions(program=program)):
         for _, answer in pairs:
             yield answer
 

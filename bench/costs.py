@@ -1,0 +1,157 @@
+"""The processor time of each access method and operator, which calibrates the planner's cost model.
+
+Each figure is the difference between a statement and a baseline that lacks the step, divided by the number of rows or
+requests. The table has eight columns, and its pages are cached. The remote figures add the time of both nodes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import psycopg
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+
+from bench.catalog import processor_ms
+from txndb.tools.localcluster import LocalCluster, wait_replicated
+
+ROWS = 50_000
+SOME = 2000
+REPEATS = 5
+SETUP = (
+    "CREATE TABLE t (id int PRIMARY KEY, scattered int, tenth int, few int, n int, price numeric, day date, note text)",
+    f"INSERT INTO t SELECT g, g::bigint * 7919 % {ROWS}, g / 10, g % 7, g * 31 % 1009, g % 9000 * 0.01,"
+    f" date '2020-01-01' + g % 999, 'a note about row ' || g FROM generate_series(0, {ROWS - 1}) g",
+    "CREATE INDEX t_scattered ON t (scattered)",
+    "CREATE INDEX t_tenth ON t (tenth)",
+    "ANALYZE t",
+)
+BY_INDEX = "enable_seqscan enable_hashjoin enable_mergejoin"
+BY_HASH = "enable_nestloop enable_mergejoin enable_indexscan"
+
+
+def drained(query: str) -> str:
+    """Return a statement that makes all rows of a query at the gateway, and sends none."""
+    return f"{query} OFFSET {10 * ROWS}"
+
+
+class Step(NamedTuple):
+    """What to measure. `off` lists the planner's settings that are switched off."""
+
+    title: str
+    count: int
+    query: str
+    baseline: str = "SELECT 1"
+    off: str = ""
+
+
+SCAN = drained("SELECT id, n FROM t")
+SPREAD = ", ".join(str(number * (ROWS // SOME)) for number in range(SOME))
+ENTRIES = drained(f"SELECT id FROM t WHERE scattered < {5 * SOME}")
+LEFT = f"FROM t a {{}} WHERE a.id >= 0 AND a.id < {SOME}"
+OUTER = drained(f"SELECT a.scattered {LEFT.format('')}")
+EACH = f"SELECT count(({{}})) FROM generate_series(1, {SOME}) g"
+EACH_BASELINE = EACH.format("SELECT g * 7 OFFSET 0")
+JOIN = "SELECT a.n FROM t a LEFT JOIN (SELECT id, n FROM t WHERE id < {}) b ON b.id = a.scattered + {} AND b.n >= 0"
+REQUESTS = (
+    Step("get request", SOME, EACH.format("SELECT n FROM t WHERE id = g * 7 OFFSET 0"), EACH_BASELINE),
+    Step(
+        "scan request", SOME, EACH.format("SELECT id FROM t WHERE scattered = g * 7 OFFSET 0"), EACH_BASELINE
+    ),
+    Step("key of a get", SOME, drained(f"SELECT n FROM t WHERE id IN ({SPREAD})"), off=BY_INDEX),
+    Step(
+        "span with one entry", SOME, drained(f"SELECT id FROM t WHERE scattered IN ({SPREAD})"), off=BY_INDEX
+    ),
+    Step("scanned row, 2 columns", ROWS, SCAN),
+)
+STEPS = (
+    *REQUESTS,
+    Step("scanned row, 8 columns", ROWS, drained("SELECT * FROM t")),
+    Step("row filtered out", ROWS, "SELECT id FROM t WHERE n < 0"),
+    Step("row aggregated in the scan", ROWS, "SELECT few, sum(price) FROM t GROUP BY few"),
+    Step("row of a backward scan", ROWS, drained("SELECT id, n FROM t ORDER BY id DESC"), off="enable_sort"),
+    Step("index entry", 5 * SOME, ENTRIES, off=BY_INDEX),
+    Step("fetched row, with its entry", 5 * SOME, ENTRIES.replace("id", "n", 1), off=BY_INDEX),
+    Step(
+        "lookup join by key",
+        SOME,
+        drained(f"SELECT b.n {LEFT.format('LEFT JOIN t b ON b.id = a.scattered')}"),
+        OUTER,
+        BY_INDEX,
+    ),
+    Step("run of a subquery", SOME, EACH_BASELINE),
+    Step(
+        "hash probe, with a match",
+        ROWS,
+        drained(JOIN.format(ROWS, 0)),
+        drained(JOIN.format(ROWS, ROWS)),
+        BY_HASH,
+    ),
+    Step("hash probe, without one", ROWS, drained(JOIN.format(1, 0)), SCAN, BY_HASH),
+    Step(
+        "hashed row, with its scan",
+        ROWS,
+        drained(JOIN.format(ROWS, ROWS)),
+        drained(JOIN.format(1, 0)),
+        BY_HASH,
+    ),
+    Step("sorted row", ROWS, f"SELECT id, n FROM t ORDER BY n OFFSET {ROWS // 2} LIMIT ALL", SCAN),
+    Step("row of a top-10 sort", ROWS, "SELECT id, n FROM t ORDER BY n, id LIMIT 10", SCAN),
+    Step(
+        "grouped row",
+        ROWS,
+        drained("SELECT n, sum(id) FROM (SELECT id, n FROM t OFFSET 0) s GROUP BY n"),
+        SCAN,
+    ),
+    Step(
+        "group", ROWS, drained("SELECT id + 0, sum(n) FROM (SELECT id, n FROM t OFFSET 0) s GROUP BY 1"), SCAN
+    ),
+)
+
+
+def measure(url: str, pids: Sequence[int], step: Step) -> float:
+    """Return the microseconds of one row or request."""
+    with psycopg.connect(url, autocommit=True) as connection:
+        for setting in step.off.split():
+            connection.execute(f"SET {setting} = off")
+
+        def least_ms(query: str) -> float:
+            times = []
+            for _ in range(REPEATS):
+                before = processor_ms(pids)
+                connection.execute(
+                    f"SELECT count(*) FROM ({query}) q" if "ALL" in query else query, prepare=True
+                )
+                times.append(processor_ms(pids) - before)
+            return min(times)
+
+        return 1000 * (least_ms(step.query) - least_ms(step.baseline)) / step.count
+
+
+def main() -> None:
+    """Parse the options, measure, print."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--nodes", type=int, default=1, choices=(1, 3), help="3 measures remote requests")
+    nodes = parser.parse_args().nodes
+    with (
+        tempfile.TemporaryDirectory(prefix="txndb-costs-") as directory,
+        LocalCluster(Path(directory), nodes) as cluster,
+    ):
+        if nodes > 1:
+            wait_replicated(cluster.nodes)
+        with psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection:
+            for statement in SETUP:
+                connection.execute(statement)
+        pids = [node.info.pid for node in cluster.nodes]
+        print(f"| {'step' if nodes == 1 else 'step, from the farthest gateway'} | µs |\n|---|---:|")
+        for step in STEPS if nodes == 1 else REQUESTS:
+            print(f"| {step.title} | {max(measure(node.url, pids, step) for node in cluster.nodes):.2f} |")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,112 @@
+"""A scan of many spans returns and locks what a scan of each would, with fewer requests."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+from txndb.errors import LockTimeoutError
+from txndb.ranges import api, reading
+from txndb.ranges.leaseholder import Leaseholder
+from txndb.txn.api import Lock, ScanOptions
+from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.multispan import one_by_one
+from txndb.versions import BINARY_VERSION
+
+
+def key(number):
+    return b"\x20%03d" % number
+
+
+def _world(version=BINARY_VERSION):
+    world = LeaseWorld(binary_version=version)
+
+    async def load():
+        node = world.node(1)
+        txn = Transaction(node, None)
+        for number in range(0, 300, 2):
+            txn.put(key(number), b"v%d" % number)
+        await txn.commit()
+        for cut in (100, 200):
+            await node.split_queue.split(key(cut))
+
+    world.run(load())
+    return world
+
+
+async def _flat(batches):
+    return [one async for batch in batches for one in zip(*batch, strict=True)]
+
+
+@pytest.mark.parametrize("version", [5, BINARY_VERSION])
+def test_the_pairs_and_locks_are_those_of_single_scans(version, monkeypatch):
+    world, rng = _world(version), random.Random(1)
+    monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 7)
+
+    async def read(spans, options, many):
+        txn = Transaction(world.node(2), None)
+        txn.put(key(51), b"own")
+        txn.delete(key(150))
+        found = []
+        for view in (SnapshotReads(world.node(3), None), txn.unlocked_view(), txn):
+            found.append(
+                await _flat(
+                    view.scan_spans(spans, options) if many else one_by_one(view.scan, spans, options)
+                )
+            )
+        locked = {n for start, end, _ in txn.spans for n in range(300) if end and start <= key(n) < end}
+        exclusive = set(txn._exclusive)
+        await txn.rollback()
+        return found, locked, exclusive
+
+    for _ in range(8):
+        starts = rng.sample(range(290), 20)
+        spans = [(key(start), key(start + rng.choice([1, 4, 30]))) for start in starts]
+        options = ScanOptions(
+            rng.choice([Lock.SHARED, Lock.UPDATE]), rng.choice([0, 1, 9]), rng.random() < 0.5
+        )
+        assert world.run(read(spans, options, True)) == world.run(read(spans, options, False))
+
+
+@pytest.mark.parametrize(("version", "requests"), [(5, 30), (BINARY_VERSION, 3)])
+def test_each_range_gets_one_request_once_all_members_know_it(version, requests, monkeypatch):
+    world, seen = _world(version), []
+    spans = [(key(start), key(start + 2)) for start in range(0, 300, 10)]
+    view = SnapshotReads(world.node(2), None)
+    world.run(_flat(view.scan_spans(spans, ScanOptions())))  # this finds the ranges
+    handle = Leaseholder.handle
+    monkeypatch.setattr(Leaseholder, "handle", lambda *args: seen.append(args[1]) or handle(*args))
+    assert len(world.run(_flat(view.scan_spans(spans, ScanOptions())))) == 30
+    assert sum(isinstance(one, api.SnapshotScan) and one.start >= key(0) for one in seen) == requests
+
+
+def test_an_empty_later_span_blocks_a_writer():
+    world = _world()
+
+    async def story():
+        reader = Transaction(world.node(2), None)
+        assert not await _flat(reader.scan_spans([(key(1), key(2)), (key(11), key(12))], ScanOptions()))
+        writer = Transaction(world.node(2), None)
+        writer.lock_wait_us = 50_000
+        await writer.lock([key(7)])
+        with pytest.raises(LockTimeoutError):
+            await writer.lock([key(11)])
+
+    world.run(story())
+
+
+def test_a_long_scan_that_reads_ahead_survives_a_split(monkeypatch):
+    world = _world()
+    monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 7)
+
+    async def story():
+        keys = []
+        async for page in SnapshotReads(world.node(3), None).scan(key(0), key(300)):
+            if not keys:
+                await world.node(1).split_queue.split(key(251))
+            keys += [one for one, _ in page]
+        return keys
+
+    assert world.run(story()) == [key(number) for number in range(0, 300, 2)]

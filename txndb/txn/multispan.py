@@ -1,0 +1,140 @@
+"""Scans many spans with one request for each range.
+
+A request returns the first pages of some leading spans. What it leaves of a span, and every span that it cannot serve,
+is read by an ordinary scan. So paging, own writes and failing programs are handled in one place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Final, Protocol
+
+from txndb.errors import TxndbError
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.txn.api import KeyValue, ScanOptions, Span, SpanBatch
+from txndb.txn.recovery import gather
+from txndb.txn.refilter import is_expression_error
+from txndb.txn.routing import Sender
+
+RANGES_AT_ONCE: Final = 8
+LOOKED_AHEAD: Final = 1024
+"""This many spans are grouped by range at once."""
+
+Scan = Callable[..., AsyncIterator[list[KeyValue]]]
+
+
+class Source(Protocol):
+    """What a snapshot or a transaction provides for a scan of many spans."""
+
+    @property
+    def scan(self) -> Scan:
+        """`ReadView.scan`."""
+
+    def has_writes_in(self, start: bytes, end: bytes) -> bool:
+        """Whether buffered writes must be overlaid on the span."""
+
+    async def first_pages(
+        self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
+    ) -> list[api.Rows]:
+        """Return the first pages of some leading spans, or nothing if the range has moved."""
+
+
+async def one_by_one(
+    scan: Scan, spans: Sequence[Span], options: ScanOptions, first: int = 0
+) -> AsyncIterator[SpanBatch]:
+    """Implement `ReadView.scan_spans` by a scan of each span, from number `first` on."""
+    for number in range(first, len(spans)):
+        if number > first:
+            await asyncio.sleep(0)
+        async for pairs in scan(*spans[number], **options._asdict()):
+            yield [number] * len(pairs), pairs
+
+
+class MultiSpanScan:
+    """One `ReadView.scan_spans`. With `parallel`, several remote ranges are asked at once."""
+
+    def __init__(
+        self, source: Source, sender: Sender, spans: Sequence[Span], options: ScanOptions, *, parallel: bool
+    ) -> None:
+        self._source, self._sender, self._spans, self._options = source, sender, spans, options
+        self._ranges_max = RANGES_AT_ONCE if parallel else 1
+        self._pages: dict[int, api.Rows] = {}
+        """The pages that were received and not yet yielded, by the number of their span."""
+
+    async def batches(self) -> AsyncIterator[SpanBatch]:
+        """Yield the pairs of all spans, in the order of the spans."""
+        source, spans, options, pages = self._source, self._spans, self._options, self._pages
+        numbers: list[int] = []
+        pairs: list[KeyValue] = []
+        for number, (start, end) in enumerate(spans):
+            if number not in pages:
+                if pairs:
+                    yield numbers, pairs
+                    numbers, pairs = [], []
+                if not await self._request(number):
+                    async for batch in one_by_one(source.scan, spans, options, number):
+                        yield batch
+                    return
+            page, left = pages.pop(number, None), options.limit
+            if page is not None and not source.has_writes_in(start, end):
+                numbers += [number] * len(page.rows)
+                pairs += page.rows
+                if not page.resume or 0 < left <= len(page.rows):
+                    continue
+                start, end = (start, page.resume) if options.reverse else (page.resume, end)
+                left = left and left - len(page.rows)
+            if pairs:
+                yield numbers, pairs
+                numbers, pairs = [], []
+            async for rest in source.scan(start, end, **options._replace(limit=left)._asdict()):
+                yield [number] * len(rest), rest
+        if pairs:
+            yield numbers, pairs
+
+    async def _request(self, first: int) -> bool:
+        """Ask for the spans from `first` on. Returns False if the program fails, perhaps for a row that is not seen."""
+        if first:
+            await asyncio.sleep(0)  # a local request never suspends
+        groups = await self._groups(first)
+        try:
+            if any(self._sender.may_be_remote(descriptor) for descriptor, _ in groups):
+                await gather([self._ask(*group) for group in groups])
+            elif groups:
+                await self._ask(*groups[0])
+        except TxndbError as error:
+            if not self._options.program or not is_expression_error(error):
+                raise
+            return False
+        return True
+
+    async def _ask(self, descriptor: RangeDescriptor, numbers: list[int]) -> None:
+        spans = [self._spans[number] for number in numbers]
+        pages = await self._source.first_pages(descriptor, spans, self._options)
+        self._pages.update(zip(numbers, pages, strict=False))
+
+    async def _groups(self, first: int) -> list[tuple[RangeDescriptor, list[int]]]:
+        """Group the coming spans by range. A range whose pages still wait is left out, which bounds the memory."""
+        groups: list[tuple[RangeDescriptor, list[int]]] = []
+        waiting: set[int] = set()
+        descriptor: RangeDescriptor | None = None
+        numbers: list[int] = []
+        for number, (start, end) in enumerate(self._spans[first : first + LOOKED_AHEAD], first):
+            if descriptor is None or not descriptor.start <= start < descriptor.end:
+                for descriptor, numbers in groups:  # noqa: B007
+                    if descriptor.start <= start < descriptor.end:
+                        break
+                else:
+                    if len(groups) == RANGES_AT_ONCE:
+                        break
+                    descriptor, numbers = await self._sender.route(start, self._sender.deadline_us()), []
+                    groups.append((descriptor, numbers))
+            if number in self._pages:
+                if numbers is not groups[0][1]:
+                    waiting.add(descriptor.range_id)
+            elif end <= descriptor.end and not self._source.has_writes_in(start, end):
+                numbers.append(number)
+            elif number == first:
+                return []
+        return [one for one in groups if one[1] and one[0].range_id not in waiting][: self._ranges_max]

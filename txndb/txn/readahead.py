@@ -1,0 +1,65 @@
+"""Reads ahead in a long snapshot scan, so that other nodes work while the gateway does.
+
+Each of the next few ranges has a task, which reads a bounded number of pages and ends. So nothing needs to be cancelled
+if the consumer stops early. A task does not raise: the consumer reads the failed page again when it gets there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from txndb.errors import TxndbError
+from txndb.limits import SCAN_PAGE_BYTES_MAX
+from txndb.ranges import api
+from txndb.txn.api import KeyValue
+from txndb.txn.gateway import Gateway
+
+RANGES_AHEAD: Final = 4
+PAGES_AHEAD: Final = 32
+"""A task ends after this many pages, or once it holds the bytes of a full page."""
+
+ReadPage = Callable[[bytes, bytes], Awaitable[api.Response]]
+Progress = tuple[list[list[KeyValue]], bytes]
+"""Some pages, and the key at which the scan continues after them."""
+
+
+async def read_ahead(gateway: Gateway, read: ReadPage, start: bytes, end: bytes) -> AsyncIterator[Progress]:
+    """Yield the pages of [start, end) in order. This ends early if a range has moved or a read has failed."""
+    tasks: deque[tuple[asyncio.Task[Any], bytes]] = deque()
+
+    def begin(low: bytes, high: bytes) -> tuple[asyncio.Task[Any], bytes]:
+        return gateway.spawn(_some_pages(read, low, high), "read ahead"), high
+
+    sender, planned = gateway.sender, start
+    while start < end:
+        while planned < end and len(tasks) < RANGES_AHEAD:
+            high = min(end, (await sender.route(planned, sender.deadline_us())).end)
+            tasks.append(begin(planned, high))
+            planned = high
+        task, high = tasks.popleft()
+        pages, reached = await task
+        if reached == start:
+            return
+        if reached < high:
+            tasks.appendleft(begin(reached, high))
+        start = reached
+        yield pages, reached
+
+
+async def _some_pages(read: ReadPage, start: bytes, end: bytes) -> Progress:
+    pages: list[list[KeyValue]] = []
+    size = 0
+    with suppress(TxndbError):
+        while start < end and len(pages) < PAGES_AHEAD and size < SCAN_PAGE_BYTES_MAX:
+            response = await read(start, end)
+            if not isinstance(response, api.Rows):
+                break
+            pages.append(response.rows)
+            size += sum([len(value) for _, value in response.rows])
+            start = response.resume or end
+            await asyncio.sleep(0)
+    return pages, start
