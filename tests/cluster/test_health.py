@@ -91,5 +91,5 @@ def test_a_slow_statement_is_one_line_without_its_constants(world):
 def test_rare_statements_make_room_and_costly_ones_stay():
     statements = Statements(10**9)
     for number in range(3 * KINDS_MAX):
-        statements.count(f"TABLE t{number}", None, 1 if number else 1000, False)
-    assert "TABLE t0" in statements.by_text and len(statements.by_text) <= KINDS_MAX
+        statements.count(10, 100, f"TABLE t{number}", None, 1 if number else 1000, failed=False)
+    assert (10, 100, "TABLE t0") in statements.by_key and len(statements.by_key) <= KINDS_MAX

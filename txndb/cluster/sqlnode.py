@@ -14,6 +14,7 @@ from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import InternalTables
 from txndb.cluster.role import NodeRole
 from txndb.cluster.sequencepeers import SequencePeers
+from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import index_prefix, prefix_end
@@ -50,7 +51,7 @@ class SqlNode:
     def __init__(self, node: NodeRole, placement: Placement, follower_reads: FollowerReads) -> None:
         self._node = node
         self.control = Control(node, placement, follower_reads)
-        self._collecting = False
+        self._collecting = self._started = False
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
         rand, time = node.env.rand, node.env.time
         virtual = system_schemas()
@@ -75,6 +76,7 @@ class SqlNode:
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.env.event
+        self.statistics = StatisticsPeers(node, self.services)
         self.activity_collector = ActivityCollector(node, self.services.sessions)
 
     async def start(self) -> None:
@@ -87,6 +89,7 @@ class SqlNode:
                 (version,) = await self._node.snapshot().get([VERSION_KEY])
                 if version is None:
                     await self._write_first_rows()
+                self._started = True
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):
                 await asyncio.sleep(READ_RETRY_S)
@@ -172,3 +175,5 @@ class SqlNode:
         self.notifier.on_time()
         self.activity_collector.on_time()
         self.tracer.on_time()
+        if self._started:
+            self.statistics.on_time()

@@ -16,6 +16,7 @@ from txndb.console.markup import Html, document, duration, table, tag
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.ddl.spans import key_text
@@ -222,7 +223,7 @@ class Console:
         )
 
     async def _statements(self, number: int) -> object:
-        counted = self._node.sql.services.statements.by_text.items()
+        counted = self._node.sql.services.statements.by_key.items()
         heads = "statement, with its plan", ">calls", ">failed", ">mean", ">longest", ">total"
         slowest = sorted(counted, key=lambda one: -one[1].longest_us)
         frequent = sorted(counted, key=lambda one: -one[1].calls)
@@ -257,11 +258,11 @@ class Console:
         return links, table("The newest first", ("time", "message"), [line.split(" ", 1) for line in shown])
 
 
-def _statement_row(title: str, text: str, tally: StatementStats) -> tuple[object, ...]:
-    shown = tag("code", text)
+def _statement_row(title: str, key: StatementKey, tally: StatementStats) -> tuple[object, ...]:
+    shown = tag("code", key.text)
     if tally.plan is not None:
-        name = sha256(f"{title} {text}".encode()).hexdigest()[:12]
+        name = sha256(f"{title} {key}".encode()).hexdigest()[:12]
         lines = (line.removesuffix(line.lstrip()) + for_log(line) for line in explain(tally.plan))
         shown = tag("details", tag("summary", shown, id=name), tag("pre", "\n".join(lines)))
     times = map(duration, (tally.total_us / tally.calls, tally.longest_us, tally.total_us))
-    return shown, f"{tally.calls:,}", f"{tally.failures:,}", *times
+    return shown, f"{tally.calls:,}", f"{tally.failed.calls:,}", *times

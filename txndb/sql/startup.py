@@ -44,7 +44,8 @@ async def open_session(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
     info.node_started_us, info.wall_us = services.started_us, services.wall_us
-    info.statistics = services.statistics.cache
+    info.statistics, info.storage = services.statistics.cache, services.statistics
+    info.statements = services.statements
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, found, options or {})

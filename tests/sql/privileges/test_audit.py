@@ -32,9 +32,9 @@ def test_no_spelling_shows_a_password(rest):
 def test_texts_that_differ_by_constants_are_counted_together():
     statements = Statements(slow_us=9)
     for number in range(2 * KINDS_MAX):
-        statements.count(f"SET my.tenant = {number}", None, 1, False)
-    assert {text: one.calls for text, one in statements.by_text.items()} == {
-        "SET my.tenant = ?": 2 * KINDS_MAX
+        statements.count(10, 100, f"SET my.tenant = {number}", None, 1, failed=False)
+    assert {key.text: one.calls for key, one in statements.by_key.items()} == {
+        "SET my.tenant = $1": 2 * KINDS_MAX
     }
 
 
@@ -55,7 +55,7 @@ def test_changes_are_logged_when_they_commit():
             'audit: user="root" role="root" statement: CREATE ROLE "a b" SUPERUSER PASSWORD ?',
             'audit: user="root" role="a\\nb" statement: CREATE TABLE t (k int DEFAULT ?)',
         ]
-        assert not any("secret" in text for text in db.services.statements.by_text)
+        assert not any("secret" in key.text for key in db.services.statements.by_key)
 
     run_async(work())
 

@@ -14,11 +14,12 @@ from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.binder.resolver import Resolver, list_node
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
-from txndb.sql.catalog.definitions import Node, node
+from txndb.sql.catalog.definitions import Node, Reference, node
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.extensions import schemas_before
+from txndb.sql.catalog.extensions import member_relation, schemas_before
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
+from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import ApplyKind, Logical
@@ -265,6 +266,8 @@ class BindContext:
             stored, self.relations[found.id] = node("relation", found.id, name.only), None
         if resolver := self.resolving(name):
             resolver.relations[name.pos] = stored
+            if isinstance(found, VirtualTable) and found.extension:
+                resolver.references.add(Reference(EXTENSIONS[found.extension].id))
         return found
 
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
@@ -279,6 +282,8 @@ class BindContext:
             found = self.catalog.schema(schema, self.info.database_id)
             if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
                 return relation
+        if (member := member_relation(self.naming, name.parts)) is not None:
+            return member
         raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
 
     def find_table(self, name: ast.Name) -> TableDesc:

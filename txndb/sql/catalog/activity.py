@@ -6,6 +6,9 @@ same instant. Times are microseconds since the Unix epoch.
 
 from __future__ import annotations
 
+from hashlib import blake2b
+from typing import NamedTuple
+
 import msgspec
 
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
@@ -132,3 +135,55 @@ def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
             seen.add(one)
             todo += waits[one]
     return first in seen
+
+
+class StatementKey(NamedTuple):
+    """What pg_stat_statements tells statements apart by. `text` has no constants."""
+
+    role_id: int
+    database_id: int
+    text: str
+
+    @property
+    def query_id(self) -> int:
+        digest = blake2b(self.text.encode(errors="replace"), digest_size=8).digest()
+        return int.from_bytes(digest, "big", signed=True)
+
+
+class StatementCounts(msgspec.Struct, gc=False):
+    """The executions of one statement. `squares` is the sum of the squares of their durations."""
+
+    calls: int = 0
+    rows: int = 0
+    total_us: int = 0
+    squares: float = 0.0
+    shortest_us: int = 2**62
+    longest_us: int = 0
+
+    def add(self, other: StatementCounts) -> None:
+        self.calls += other.calls
+        self.rows += other.rows
+        self.total_us += other.total_us
+        self.squares += other.squares
+        self.shortest_us = min(self.shortest_us, other.shortest_us)
+        self.longest_us = max(self.longest_us, other.longest_us)
+
+
+class StatementReport(msgspec.Struct):
+    """The statement statistics of one node since `reset_us`, and how often it has discarded some for lack of room."""
+
+    entries: list[tuple[StatementKey, StatementCounts]]
+    evictions: int
+    reset_us: int
+
+
+class StatementFilter(NamedTuple):
+    """The arguments of pg_stat_statements_reset. Each 0 matches all statements."""
+
+    role_id: int = 0
+    database_id: int = 0
+    query_id: int = 0
+
+    def matches(self, key: StatementKey) -> bool:
+        own = key.role_id, key.database_id, key.query_id
+        return all(wanted in (0, found) for wanted, found in zip(self, own, strict=True))

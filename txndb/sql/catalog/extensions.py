@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
+from txndb.sql.functions.extensions import STATEMENTS
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.types.core import TYPE_EXTENSIONS, format_type, type_by_oid, type_extension
 from txndb.sql.types.text.strings import quote_ident
@@ -39,13 +40,22 @@ def names_member_type(context: CatalogContext, parts: Sequence[str]) -> bool:
     return len(parts) > 1 and extension is not None and parts[-2] == extension_schema(context, extension)
 
 
+def member_relation(context: CatalogContext, parts: Sequence[str]) -> VirtualTable | None:
+    """Return the view of an installed extension that a name refers to, once no user's relation has that name."""
+    found = context.virtual.find_member(parts[-1])
+    schema = found and extension_schema(context, found.extension, "")
+    return found if schema and (len(parts) == 1 or parts[-2] in (schema, "pg_catalog")) else None
+
+
 def may_name_built_in(context: CatalogContext, parts: Sequence[str]) -> bool:
     """Whether the schema of a function's name, if it has one, admits a built-in function."""
     if len(parts) == 1 or parts[-2] in ("pg_catalog", "information_schema"):
         return True
     if parts[-2] == "public" and parts[-1] not in EXTENSION_NAMES:
         return True
-    extension = FUNCTION_EXTENSIONS.get(parts[-1])
+    extension = (
+        STATEMENTS.name if parts[-1].startswith(STATEMENTS.name) else FUNCTION_EXTENSIONS.get(parts[-1])
+    )
     return extension is not None and parts[-2] == extension_schema(context, extension)
 
 

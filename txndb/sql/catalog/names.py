@@ -18,7 +18,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.extensions import names_member_type, schemas_before, type_prefix
+from txndb.sql.catalog.extensions import member_relation, names_member_type, schemas_before, type_prefix
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.virtual import CatalogContext
@@ -190,6 +190,8 @@ class CatalogNames:
             index = context.catalog.index(context.info.database_id, parts[-1], found.id)
             if index is not None:
                 return index[1].id
+        if (member := member_relation(context, parts)) is not None:
+            return member.oid
         raise sql_error("42P01", f'relation "{text}" does not exist')
 
     def name_of(self, kind: str, oid: int) -> str | None:

@@ -59,16 +59,18 @@ class TableSummary(msgspec.Struct, frozen=True, omit_defaults=True):
     index_id: int = 0
     """The id of the primary index when the rows were last counted, or 0. TRUNCATE and rewrites change that id."""
     counted_us: int = 0
+    counted_rows: int = 0
     rows: int = 0
     """The last count, plus the rows that were inserted and minus those that were deleted since."""
     row_bytes: float = 0.0
     ranges: int = 1
+    index_sizes: dict[int, tuple[int, int]] = {}
+    """The rows and bytes of each index, by id, at the last ANALYZE or VACUUM."""
     inserted: int = 0
     updated: int = 0
     deleted: int = 0
     changed: int = 0
     """The number of rows that were written since the last analysis."""
-    analyzed_rows: int = -1
     analyze_us: int = 0
     analyze_count: int = 0
     autoanalyze_us: int = 0
@@ -96,6 +98,8 @@ class StatisticsSource:
 
     generation = 0
     """A number that grows whenever `of` begins to return another object for any table."""
+    revision = 0
+    """A number that grows whenever a table is counted or analyzed."""
 
     def of(self, table: TableDesc) -> TableStatistics:
         """Return a table's statistics without waiting. The result is the same object until they change."""

@@ -14,8 +14,15 @@ import msgspec
 
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
-from txndb.sql.catalog.activity import ClusterActivity, Connection, CopyProgress, IndexProgress
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, SequenceDesc
+from txndb.sql.catalog.activity import (
+    ClusterActivity,
+    Connection,
+    CopyProgress,
+    IndexProgress,
+    StatementFilter,
+    StatementReport,
+)
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
@@ -64,6 +71,19 @@ class ClusterSessions(Protocol):
     async def signal(self, process_id: int, *, terminate: bool) -> bool: ...
 
 
+class ClusterStatements(Protocol):
+    """The statement statistics of all nodes. See `session.statement_stats`."""
+
+    async def reports(self) -> list[StatementReport]: ...
+    async def reset(self, chosen: StatementFilter) -> None: ...
+
+
+class StorageSizes(Protocol):
+    """Measures indexes. See `statistics.service.StatisticsService`."""
+
+    async def index_bytes(self, txn: Txn | None, table: TableDesc, index: IndexDesc) -> tuple[int, int]: ...
+
+
 class RoleSwitcher(Protocol):
     """The means to change a session's current user for a while. See `session.identity.Identity`."""
 
@@ -99,6 +119,7 @@ class RunningTransaction(Protocol):
     lease: CatalogLease | None
     locks: EndsWithTransaction | None
     uses_sequences: bool
+    table_events: list[Any]
 
 
 _SET_BY_SESSION: Final[Any] = None
@@ -148,6 +169,9 @@ class SessionInfo(msgspec.Struct):
     """The three fields above, encoded for plan cache keys."""
     identity: RoleSwitcher = _SET_BY_SESSION
     statistics: StatisticsSource = StatisticsSource()
+    storage: StorageSizes = _SET_BY_SESSION
+    statements: ClusterStatements = _SET_BY_SESSION
+    env: EvalContext = _SET_BY_SESSION
 
     def acl_checker(self, catalog: Catalog) -> AclChecker:
         """Return the privilege checker for the current user."""
@@ -224,6 +248,10 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Any, ...]]]] | None = None
     """Replaces `rows` for a table whose rows must be awaited."""
+    may_wait: bool = False
+    """Whether `rows` has yield points or waits (`txndb.sql.bridge`)."""
+    extension: str = ""
+    """The extension that must be installed for the table to exist."""
 
     @property
     def is_public(self) -> bool:
@@ -311,7 +339,14 @@ class VirtualSchemas:
         self._tables[table.schema, table.name] = table
 
     def find(self, schema: str, name: str) -> VirtualTable | None:
-        return self._tables.get((schema, name))
+        """Return a table that belongs to no extension."""
+        found = self._tables.get((schema, name))
+        return None if found is None or found.extension else found
+
+    def find_member(self, name: str) -> VirtualTable | None:
+        """Return a table of an extension. See `extensions.member_relation`."""
+        found = self._tables.get(("pg_catalog", name))
+        return found if found is not None and found.extension else None
 
     def tables(self) -> list[VirtualTable]:
         """Return the tables that the system catalog lists, in order of registration."""

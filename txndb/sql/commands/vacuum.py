@@ -19,7 +19,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.statistics.service import Reading
+from txndb.sql.statistics.service import Reading, StatisticsService
 from txndb.sql.statistics.summary import Vacuumed
 
 _ANALYZE_OPTIONS: Final = words("verbose skip_locked buffer_usage_limit")
@@ -52,7 +52,9 @@ async def vacuum(
     for table, names in targets:
         if is_vacuum:
             services.statistics.cache.add(table.id, Vacuumed(services.wall_us()))
-        if analyzes:
+        if not analyzes:
+            await _count(services.statistics, table)
+        else:
             await _analyze(
                 session, block if has_written else None, table, names, bool(switches.get("verbose"))
             )
@@ -135,3 +137,11 @@ async def _analyze(
         writer.add_table_event(table.id, event)
     else:
         statistics.cache.add(table.id, event)
+
+
+async def _count(statistics: StatisticsService, named: TableDesc) -> None:
+    """Count the rows of a table for VACUUM."""
+    source = await statistics.reading()
+    table = source.catalog.by_id(named.id)
+    if isinstance(table, TableDesc):
+        statistics.cache.add(table.id, await statistics.count(source, table, with_indexes=True))

@@ -34,7 +34,13 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     if c.catalog.extension(c.info.database_id, node.name):
         c.duplicate("42710", f'extension "{node.name}"', node.if_not_exists)
         return "CREATE EXTENSION"
-    c.needs("extensions", node.pos)
+    c.needs(
+        "extensions" if available.since == Since.SCHEMA_OBJECTS else f'"{node.name}"',
+        node.pos,
+        available.since,
+    )
+    if not available.trusted:
+        c.acl_checker.must_be_superuser(f'create extension "{node.name}"')
     version = available.versions[-1] if node.version is None else node.version
     if version not in available.versions:
         message = (

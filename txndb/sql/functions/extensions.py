@@ -20,6 +20,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY, UUID
 from txndb.sql.types.lettercase import lower, upper
 from txndb.sql.types.text import patterns, regexfns, strings
+from txndb.versions import Since
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
 _RANDOM_BYTES_MAX: Final = 1024
@@ -154,11 +155,23 @@ class Extension:
     """The versions that PostgreSQL 15 can install. The last is the default, and all have the same members here."""
     comment: str
     members: Callable[[], Iterable[Builtin]] = tuple
+    since: int = Since.SCHEMA_OBJECTS
+    trusted: bool = True
+    """Whether a role that is no superuser may install it."""
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")
+STATEMENTS: Final = Extension(
+    "pg_stat_statements",
+    13569,
+    ("1.4", "1.5", "1.6", "1.7", "1.8", "1.9", "1.10"),
+    "track planning and execution statistics of all SQL statements executed",
+    since=Since.STATISTICS,
+    trusted=False,
+)
 _AVAILABLE: Final = (
     PLPGSQL,
+    STATEMENTS,
     Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto),
     Extension("uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", _uuid_ossp),
     Extension(

@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from txndb.errors import TxndbError
+from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.plan.physical import OutputColumn
 
 INT8_OID: Final = 20
@@ -85,6 +86,8 @@ class RowStream(Protocol):
     tag: str
     then: Callable[[], Awaitable[None]] | None
     """See `CopyIn.then`."""
+    counts: StatementCounts
+    """The statistics to which the rows are added."""
 
     def __aiter__(self) -> AsyncIterator[list[tuple[Any, ...]]]:
         """Yield batches of rows. `tag` is valid after the last batch."""

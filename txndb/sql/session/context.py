@@ -53,7 +53,7 @@ class SessionContext:
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
         self.identity = info.identity = Identity(role, self.functions, settings)
         settings.permit = self.identity.permit
-        self.env = types.EvalContext(
+        self.env = info.env = types.EvalContext(
             clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
             random=services.random,
             random_bytes=services.random_bytes,

@@ -202,7 +202,7 @@ class SqlServices:
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
-        self.statements = Statements(kv.limits.slow_statement_us)
+        self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)

@@ -183,12 +183,22 @@ class Session:
             deep = sql_error("54001", "stack depth limit exceeded")
             raise (deep if block is None else await self.transactions.failed(deep)) from None
         finally:
-            self._count(source, began_us, failed=result is None)
+            self._count(source, began_us, result)
 
-    def _count(self, source: Source, began_us: int, *, failed: bool) -> None:
-        self.services.statements.count(
-            source.text, source.plan, max(0, self.services.wall_us() - began_us), failed
+    def _count(self, source: Source, began_us: int, result: Result | None) -> None:
+        """Record a statement in the node's statistics. It has no result if it failed."""
+        info, spent_us = self.context.info, max(0, self.services.wall_us() - began_us)
+        counts = self.services.statements.count(
+            info.role_id, info.database_id, source.text, source.plan, spent_us, failed=result is None
         )
+        if result is None:
+            return
+        if result.columns is not None:
+            counts.rows += len(result.rows)
+            if result.rest is not None:
+                result.rest.counts = counts
+        elif (written := result.tag.rpartition(" ")[2]).isdigit():
+            counts.rows += int(written)
 
     async def _run_in(self, block: Block | None, source: Source, params: Sequence[object]) -> Result:
         """Run a statement in `block`, or in a transaction of its own."""
@@ -414,7 +424,7 @@ class Session:
                 first = await self._read_first(portal, node, max_rows)
                 return first
             finally:
-                self._count(source, self.guard.began_us, failed=first is None)
+                self._count(source, self.guard.began_us, first)
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
             must_fit(self.utilities.columns(self, node), portal.columns)

@@ -9,8 +9,15 @@ from typing import Final
 
 import msgspec
 
+from txndb.sql.catalog.activity import (
+    StatementCounts,
+    StatementFilter,
+    StatementKey,
+    StatementReport,
+)
+from txndb.sql.catalog.virtual import ClusterStatements
 from txndb.sql.plan.physical import Plan
-from txndb.sql.session.redaction import for_log
+from txndb.sql.session.redaction import fingerprint, for_log, with_short_lists
 from txndb.txn.tracing import StatementTrace
 
 KINDS_MAX: Final = 500
@@ -21,56 +28,100 @@ BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
 
 
 class StatementStats(msgspec.Struct):
-    """The statistics of one statement text."""
+    """The statistics of one statement. Its failures are counted apart, because pg_stat_statements leaves them out."""
 
-    calls: int = 0
-    failures: int = 0
-    total_us: int = 0
-    longest_us: int = 0
+    succeeded: StatementCounts = msgspec.field(default_factory=StatementCounts)
+    failed: StatementCounts = msgspec.field(default_factory=StatementCounts)
     plan: Plan | None = None
+
+    @property
+    def calls(self) -> int:
+        return self.succeeded.calls + self.failed.calls
+
+    @property
+    def total_us(self) -> int:
+        return self.succeeded.total_us + self.failed.total_us
+
+    @property
+    def longest_us(self) -> int:
+        return max(self.succeeded.longest_us, self.failed.longest_us)
 
 
 class Statements:
     """The statement statistics of one node."""
 
-    def __init__(self, slow_us: int) -> None:
-        self.by_text: dict[str, StatementStats] = {}
-        """Statistics by statement text, with constants removed."""
-        self._as_sent: dict[str, StatementStats] = {}
+    def __init__(self, slow_us: int, wall_us: Callable[[], int] = int) -> None:
+        self.by_key: dict[StatementKey, StatementStats] = {}
+        self._as_sent: dict[tuple[int, int, str], StatementStats] = {}
         self.durations = [0] * (len(BOUNDS_US) + 1)
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
         self.log: Callable[[str], None] = lambda line: None
-        self._slow_us = slow_us
-        self._total_us = self._failures = self._slow = 0
+        self.peers: ClusterStatements | None = None
+        """The other nodes."""
+        self._slow_us, self._wall_us = slow_us, wall_us
+        self._total_us = self._failures = self._slow = self._evictions = 0
+        self._reset_us = wall_us()
 
-    def count(self, text: str, plan: Plan | None, spent_us: int, failed: bool) -> None:
-        """Record a finished statement."""
+    def count(
+        self, role_id: int, database_id: int, text: str, plan: Plan | None, spent_us: int, *, failed: bool
+    ) -> StatementCounts:
+        """Record a finished statement, and return the counts to which its rows are to be added."""
         if len(text) > TEXT_CHARS:
-            text, plan = text[:TEXT_CHARS] + "…", None
-        tally = self._as_sent.get(text) or self._new(text)
-        tally.calls += 1
-        tally.total_us += spent_us
-        tally.plan = plan
-        if spent_us > tally.longest_us:
-            tally.longest_us = spent_us
+            text, plan = with_short_lists(text), None
+            text = text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
+        sent = role_id, database_id, text
+        stats = self._as_sent.get(sent) or self._new(sent)
+        stats.plan = plan
+        counts = stats.failed if failed else stats.succeeded
+        counts.calls += 1
+        counts.total_us += spent_us
+        counts.squares += spent_us * spent_us
+        if spent_us > counts.longest_us:
+            counts.longest_us = spent_us
+        if spent_us < counts.shortest_us:
+            counts.shortest_us = spent_us
         self._total_us += spent_us
         self.durations[bisect(BOUNDS_US, spent_us)] += 1
         if failed:
-            tally.failures += 1
             self._failures += 1
         if spent_us > self._slow_us:
             self._slow += 1
             self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
+        return counts
 
-    def _new(self, text: str) -> StatementStats:
-        if max(len(self._as_sent), len(self.by_text)) >= KINDS_MAX:
+    def _new(self, sent: tuple[int, int, str]) -> StatementStats:
+        if max(len(self._as_sent), len(self.by_key)) >= KINDS_MAX:
             self._as_sent.clear()
-        if len(self.by_text) >= KINDS_MAX:
-            self.by_text = dict(
-                sorted(self.by_text.items(), key=lambda one: one[1].total_us)[KINDS_MAX // 2 :]
-            )
-        made = self._as_sent[text] = self.by_text.setdefault(for_log(text), StatementStats())
+        if len(self.by_key) >= KINDS_MAX:
+            self._evictions += 1
+            self.by_key = dict(sorted(self.by_key.items(), key=lambda one: one[1].total_us)[KINDS_MAX // 2 :])
+        role_id, database_id, text = sent
+        key = StatementKey(role_id, database_id, fingerprint(text))
+        made = self._as_sent[sent] = self.by_key.setdefault(key, StatementStats())
         return made
+
+    def report(self) -> StatementReport:
+        """Return this node's statistics of successful statements."""
+        entries = [(key, stats.succeeded) for key, stats in self.by_key.items() if stats.succeeded.calls]
+        return StatementReport(entries, self._evictions, self._reset_us)
+
+    async def reports(self) -> list[StatementReport]:
+        """Return the reports of all nodes that answer."""
+        others = [] if self.peers is None else await self.peers.reports()
+        return [self.report(), *others]
+
+    def reset_here(self, chosen: StatementFilter) -> None:
+        """Discard this node's statistics of the chosen statements."""
+        self._as_sent.clear()
+        self.by_key = {key: stats for key, stats in self.by_key.items() if not chosen.matches(key)}
+        if not any(chosen):
+            self._evictions, self._reset_us = 0, self._wall_us()
+
+    async def reset(self, chosen: StatementFilter) -> None:
+        """Discard the statistics of the chosen statements on all nodes that answer."""
+        self.reset_here(chosen)
+        if self.peers is not None:
+            await self.peers.reset(chosen)
 
     def metrics(self) -> dict[str, float]:
         return {

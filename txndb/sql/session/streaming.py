@@ -17,6 +17,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Final
 
 from txndb.errors import TxndbError
+from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.session.block import Block
@@ -39,6 +40,7 @@ class StreamingResult:
         """The command tag, which is valid after the last row."""
         self.then: Callable[[], Awaitable[None]] | None = None
         """A final step that commits the transaction if this is its last statement."""
+        self.counts = StatementCounts()
         self._since_s = asyncio.get_running_loop().time()
         self._stream = stream
         self._guard = guard
@@ -85,6 +87,7 @@ class StreamingResult:
         try:
             while (batch := await run(self._next(), self._since_s)) is not None:
                 self._count += len(batch)
+                self.counts.rows += len(batch)
                 yield batch
         except TxndbError as error:
             raise await transactions.failed(await self.block.error_to_report(error)) from None

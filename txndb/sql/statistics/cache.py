@@ -133,6 +133,7 @@ class StatisticsCache(StatisticsSource):
 
     def on_changed(self, table_id: int) -> None:
         """Replace what `of` returns for a table, if its statistics have changed enough."""
+        self.revision += 1
         served = self._served.get(table_id)
         if served is not None:
             summary, columns = self._for_planning(table_id)
@@ -151,7 +152,7 @@ class StatisticsCache(StatisticsSource):
 
     def forget(self, table_id: int) -> None:
         """Remove the statistics of a dropped table."""
-        for known in (self.summaries, self.columns, self.storing, self.pending):
+        for known in (self.summaries, self.columns, self.storing):
             known.pop(table_id, None)
         self._replan(table_id)
 
@@ -212,7 +213,7 @@ class StatisticsCache(StatisticsSource):
         del events[first:]
 
     def on_altered(self, table_ids: Iterable[int]) -> None:
-        """Note that a committed DDL has created, changed or dropped these tables."""
+        """Ask for a look at tables that were created, changed or dropped."""
         self.to_examine.update(dict.fromkeys(table_ids))
 
 

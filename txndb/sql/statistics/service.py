@@ -7,17 +7,18 @@ from collections.abc import Callable, Collection
 from itertools import islice
 from typing import Final, NamedTuple
 
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import TableSummary
+from txndb.sql.executor.index_values import virtual_inputs
 from txndb.sql.statistics.analyze import analyze
 from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
 from txndb.sql.statistics.sizes import RangeSizes, index_span, measure
 from txndb.sql.statistics.store import read_columns, read_log, store_events
 from txndb.sql.statistics.summary import Analyzed, Counted, Event, TableSize, after, last_columns
-from txndb.txn.api import KV, ReadView
+from txndb.txn.api import KV, ReadView, Txn
 from txndb.versions import Since
 
 TABLES_PER_TRANSACTION: Final = 200
@@ -44,7 +45,7 @@ class StatisticsService:
         """Tells the other nodes to catch up."""
         self._kv = kv
         self._leases = leases
-        self._wall_us = wall_us
+        self.wall_us = wall_us
         self._sequence = 0
         """The last entry of the stored log that the cache has."""
         self._lock = asyncio.Lock()
@@ -56,23 +57,44 @@ class StatisticsService:
 
     async def reading(self) -> Reading:
         """Return a fresh snapshot. It holds no catalog lease, so that no DDL waits for its reader."""
-        at_us, view = self._wall_us(), self._kv.snapshot()
+        at_us, view = self.wall_us(), self._kv.snapshot()
         return Reading(view, (await self._leases.acquire_at(view)).catalog, at_us)
 
     # --- counting and analyzing
 
-    async def count(self, reading: Reading, table: TableDesc) -> Counted:
-        """Estimate the size of a table. All of its rows count as changed, because no analysis has seen them."""
+    async def count(self, reading: Reading, table: TableDesc, *, with_indexes: bool = False) -> Counted:
+        """Estimate the size of a table. If it is new or rewritten, all of its rows count as changed."""
         before = self.cache.summary(table.id)
         members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
         sizes = [await measure(reading.view, self.range_sizes, one, one.primary) for one in members]
         rows = sum(size.entries for size in sizes)
         row_bytes = sum(size.entries * size.value_bytes for size in sizes) / max(1, rows)
+        indexes = await self._index_sizes(reading.view, table, rows) if with_indexes else {}
         growth, changed = self._changes_since(before, table)
-        size = TableSize(
-            table.primary.id, max(0, rows + growth), row_bytes, sum(one.ranges for one in sizes) or 1
-        )
-        return Counted(size, reading.at_us, rows + changed)
+        ranges = sum(one.ranges for one in sizes) or 1
+        changed += before.changed if before.index_id == table.primary.id else max(rows, before.changed)
+        size = TableSize(table.primary.id, max(0, rows + growth), row_bytes, ranges, indexes)
+        return Counted(size, reading.at_us, changed)
+
+    async def _index_sizes(self, view: ReadView, table: TableDesc, rows: int) -> dict[int, tuple[int, int]]:
+        """Return the rows and bytes of each finished index. One that has an entry for each row need not be counted."""
+        sizes = {}
+        for index in filter(lambda one: one.valid, table.named_indexes):
+            per_row = (
+                2 if virtual_inputs(table, index) else 1
+            )  # the values of expressions have entries of their own
+            known = rows * per_row if index.where < 0 and not index.opclasses else None
+            size = await measure(view, self.range_sizes, table, index, known)
+            entry_bytes = size.key_bytes + (0 if index is table.primary else size.value_bytes)
+            indexed = rows if index.where < 0 else min(rows, size.entries // per_row)
+            sizes[index.id] = indexed, round(size.entries * entry_bytes)
+        return sizes
+
+    async def index_bytes(self, txn: Txn | None, table: TableDesc, index: IndexDesc) -> tuple[int, int]:
+        """Return the bytes of an index's keys and those of its values, with the transaction's own writes."""
+        view = self._kv.snapshot() if txn is None else txn.unlocked_view()
+        size = await measure(view, self.range_sizes, table, index)
+        return round(size.entries * size.key_bytes), round(size.entries * size.value_bytes)
 
     async def analyze(
         self,
@@ -89,8 +111,9 @@ class StatisticsService:
         found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
         members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
         ranges = sum([len(await self.range_sizes(*index_span(one, one.primary))) for one in members])
+        indexes = await self._index_sizes(reading.view, table, found.rows)
         growth, changed = self._changes_since(before, table)
-        size = TableSize(table.primary.id, max(0, found.rows + growth), found.row_bytes, ranges or 1)
+        size = TableSize(table.primary.id, max(0, found.rows + growth), found.row_bytes, ranges or 1, indexes)
         changed += before.changed if names else 0
         return Analyzed(size, reading.at_us, changed, found.columns, automatic), found.sampled
 

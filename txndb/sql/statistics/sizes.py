@@ -49,8 +49,10 @@ def index_span(table: TableDesc, index: IndexDesc) -> tuple[bytes, bytes]:
     return start, prefix_end(start)
 
 
-async def measure(view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc) -> IndexSize:
-    """Return the size of an index. The count is exact if the index has at most three ranges."""
+async def measure(
+    view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc, entries: int | None = None
+) -> IndexSize:
+    """Return the size of an index. Unless `entries` is given they are counted, exactly if there are up to 3 ranges."""
     start, end = index_span(table, index)
     first = [pair async for batch in view.scan(start, end, limit=FIRST_ENTRIES) for pair in batch]
     if not first:
@@ -59,6 +61,8 @@ async def measure(view: ReadView, range_sizes: RangeSizes, table: TableDesc, ind
     value_bytes = sum(len(value) for _, value in first) / len(first)
     if len(first) < FIRST_ENTRIES:
         return IndexSize(len(first), key_bytes, value_bytes, 1)
+    if entries is not None:
+        return IndexSize(entries, key_bytes, value_bytes, 1)
     ranges, codec = await range_sizes(start, end), TableCodec(table)
     if len(ranges) <= 3:
         return IndexSize(await _count(view, codec, start, end), key_bytes, value_bytes, max(1, len(ranges)))

@@ -13,12 +13,13 @@ from txndb.sql.catalog.statistics import TableSummary
 
 
 class TableSize(msgspec.Struct, frozen=True):
-    """The size of a table's primary index."""
+    """The size of a table. The fields are those of `TableSummary`."""
 
     index_id: int
     rows: int
     row_bytes: float
     ranges: int
+    index_sizes: dict[int, tuple[int, int]]
 
 
 class Changes(msgspec.Struct, gc=False):
@@ -59,7 +60,7 @@ class Counted(msgspec.Struct, frozen=True):
 
     def applied_to(self, old: TableSummary) -> TableSummary:
         sizes = msgspec.structs.asdict(self.size)
-        return replace(old, **sizes, counted_us=self.at_us, changed=self.changed)
+        return replace(old, **sizes, counted_rows=self.size.rows, counted_us=self.at_us, changed=self.changed)
 
 
 class Analyzed(Counted, frozen=True):
@@ -69,7 +70,7 @@ class Analyzed(Counted, frozen=True):
     automatic: bool
 
     def applied_to(self, old: TableSummary) -> TableSummary:
-        new = replace(Counted.applied_to(self, old), analyzed_rows=self.size.rows, claimed_until_us=0)
+        new = replace(Counted.applied_to(self, old), claimed_until_us=0)
         if self.automatic:
             return replace(new, autoanalyze_us=self.at_us, autoanalyze_count=old.autoanalyze_count + 1)
         return replace(new, analyze_us=self.at_us, analyze_count=old.analyze_count + 1)

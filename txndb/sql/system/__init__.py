@@ -2,7 +2,7 @@
 
 Clients (psql, drivers, object mappers) ask these relations what exists. Every relation PostgreSQL 15 has is here with
 its columns; those about what is not supported are empty, as are those in `without_effect.toml`.
-Nothing is read from storage: rows come from the statement's catalog and the session.
+Rows come from the statement's catalog, the session and the node's statistics. Only the size functions read storage.
 
 Invariants
 1. Oids of types, system relations and operator classes are PostgreSQL's; those of stored objects are their ids.
@@ -17,7 +17,7 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
 from txndb.sql.functions.definition import CatalogFunction
@@ -37,7 +37,10 @@ from txndb.sql.system import (
     partitions,
     roles,
     routines,
+    sizes,
+    statements,
     statistics,
+    table_statistics,
     triggers,
     views,
 )
@@ -48,9 +51,11 @@ from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, read_relations, virtual_table
 
 _MODULES: Final = (activity, builtin, comments, dependencies, extensions, objects, partitions, roles, views)
+_WAITING: Final = (statements, table_statistics)
+"""The rows of these modules are made for each scan, and may take long or have to wait."""
 _MAKERS: Final[dict[str, Maker]] = {
     name.removeprefix("info_"): make
-    for module in (*_MODULES, information_schema, routines, statistics, triggers)
+    for module in (*_MODULES, *_WAITING, information_schema, routines, statistics, triggers)
     for name, make in vars(module).items()
     if name.startswith(("pg_", "info_"))
 }
@@ -58,13 +63,20 @@ _MAKERS: Final[dict[str, Maker]] = {
 _OF_SESSION: Final = words(
     "pg_cursors pg_sequences pg_settings pg_timezone_abbrevs pg_timezone_names pg_prepared_statements"
 )
-"""The relations, besides those of `activity`, whose rows can change while the catalog does not."""
+"""The relations, besides those about activity and statistics, whose rows can change while the catalog does not."""
 
 
 def catalog_functions() -> list[CatalogFunction]:
     """Return all catalog functions except those that describe the built-in ones."""
     found = [*general_functions(), *comments.comment_functions(), *partitions.partition_functions()]
-    return [*found, *privilege_functions(), *statistics.statistics_functions()]
+    return [
+        *found,
+        *privilege_functions(),
+        *statistics.statistics_functions(),
+        *sizes.size_functions(),
+        *statements.statement_functions(),
+        *table_statistics.counter_functions(),
+    ]
 
 
 def system_schemas() -> VirtualSchemas:
@@ -99,8 +111,11 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
             maker = partial(information_schema_acl.accessible, maker)
         built_in = builtins.pg_proc if relation.name == "pg_proc" else tuple
         of_cluster, of_sequences = hasattr(activity, relation.name), relation.name == "pg_sequences"
-        per_session = of_cluster or relation.name in _OF_SESSION
+        may_wait = any(hasattr(module, relation.name) for module in _WAITING)
+        per_session = of_cluster or may_wait or relation.name in _OF_SESSION
         table = virtual_table(relation, relations, maker, per_session=per_session, built_in=built_in)
-        tables.append(msgspec.structs.replace(table, of_cluster=of_cluster, of_sequences=of_sequences))
+        if relation.name == "pg_class":
+            table = replace(table, rows=table_statistics.with_sizes(relation, table.rows))
+        tables.append(replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait))
     functions += function_functions(builtins)
     return tables, list(map(routines.with_user_functions, functions)), BuiltinNames(builtins)

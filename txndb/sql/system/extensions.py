@@ -56,7 +56,7 @@ def pg_available_extension_versions(view: View) -> Iterator[Row]:
                 "version": version,
                 "installed": version == _installed_version(view, one.name),
                 "superuser": True,
-                "trusted": True,
+                "trusted": one.trusted,
                 "relocatable": one is not PLPGSQL,
                 "schema": "pg_catalog" if one is PLPGSQL else None,
                 "comment": one.comment,

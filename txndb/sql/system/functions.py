@@ -436,10 +436,9 @@ def _endpoint(side: str, part: int, context: CatalogContext) -> str | int | None
 
 
 _COUNTED: Final = words(
-    """numscans tuples_returned tuples_fetched tuples_inserted tuples_updated tuples_deleted tuples_hot_updated
-    live_tuples dead_tuples blocks_fetched blocks_hit"""
+    "numscans tuples_returned tuples_fetched tuples_hot_updated dead_tuples blocks_fetched blocks_hit"
 )
-"""PostgreSQL's per-relation counters. They are not collected here, and read as after pg_stat_reset()."""
+"""These counters of a relation are not collected here, and read as after pg_stat_reset()."""
 
 
 def _of_session() -> Rows:
@@ -496,11 +495,6 @@ def _encoding_number(context: CatalogContext, name: str) -> int:
 def _sizes() -> Rows:
     yield CatalogFunction("pg_size_bytes", (TEXT,), INT8, lambda context, text: size_of_text(text))
     yield CatalogFunction("pg_size_pretty", (INT8,), TEXT, lambda context, size: size_text(size))
-    for name in ("pg_table_size", "pg_relation_size", "pg_total_relation_size", "pg_indexes_size"):
-        yield CatalogFunction(name, (REGCLASS,), INT8, _constant(None))
-    yield CatalogFunction("pg_relation_size", (REGCLASS, TEXT), INT8, _constant(None))
-    yield CatalogFunction("pg_database_size", (ANY,), INT8, _constant(None))
-    yield CatalogFunction("pg_tablespace_size", (ANY,), INT8, _constant(None))
 
 
 def _options(context: CatalogContext, options: list[str]) -> list[tuple[str, str | None]]:

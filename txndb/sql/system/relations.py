@@ -11,6 +11,7 @@ only on the catalog are built once per catalog version and database; outside pg_
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from decimal import Decimal
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any, Final
@@ -27,7 +28,14 @@ _DATA: Final = Path(__file__).with_name("relations.tables")
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""
 _TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
-_NOTHING: Final[dict[str, Any]] = {"int": 0, "bool": False, "str": "", "float": 0.0, "array": []}
+_NOTHING: Final[dict[str, Any]] = {
+    "int": 0,
+    "bool": False,
+    "str": "",
+    "float": 0.0,
+    "decimal": Decimal(0),
+    "array": [],
+}
 
 
 class Relation(msgspec.Struct, frozen=True):
@@ -38,6 +46,7 @@ class Relation(msgspec.Struct, frozen=True):
     kind: str
     oid: int
     columns: tuple[VirtualColumn, ...]
+    extension: str = ""
 
 
 class View(msgspec.Struct, frozen=True, eq=False):
@@ -45,8 +54,16 @@ class View(msgspec.Struct, frozen=True, eq=False):
 
     catalog: Catalog
     info: SessionInfo
-    relations: tuple[Relation, ...]
+    defined: tuple[Relation, ...]
     settings_used: set[str] = msgspec.field(default_factory=set)
+
+    @property
+    def relations(self) -> tuple[Relation, ...]:
+        """Return the system relations, without those of extensions that are not installed."""
+        here = self.info.database_id
+        return tuple(
+            one for one in self.defined if not one.extension or self.catalog.extension(here, one.extension)
+        )
 
     @property
     def context(self) -> CatalogContext:
@@ -73,7 +90,7 @@ def read_relations() -> tuple[Relation, ...]:
             continue
         schema, name = head[0].split(".")
         columns = tuple(_column(word, types) for word in line.split())
-        found.append(Relation(schema, name, head[1], int(head[2]), columns))
+        found.append(Relation(schema, name, head[1], int(head[2]), columns, *head[3:]))
     return tuple(found)
 
 
@@ -147,7 +164,9 @@ def virtual_table(
         catalog.note(uses)
         return made  # type: ignore[no-any-return]
 
-    return VirtualTable(relation.name, relation.schema, columns, rows, relation.oid)
+    return VirtualTable(
+        relation.name, relation.schema, columns, rows, relation.oid, extension=relation.extension
+    )
 
 
 def handle(kind: str, object_id: int, key: int) -> str:

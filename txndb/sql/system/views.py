@@ -101,7 +101,7 @@ def pg_sequences(view: View) -> Iterator[Row]:
         }
 
 
-def pg_stat_user_tables(view: View) -> Iterator[Row]:
+def pg_statio_user_tables(view: View) -> Iterator[Row]:
     """Tables; nothing is counted."""
     for table in view.catalog.tables(view.info.database_id):
         yield {"relid": table.id, "schemaname": schema_name(view, table.schema_id), "relname": table.name}
@@ -120,7 +120,7 @@ def pg_stat_user_indexes(view: View) -> Iterator[Row]:
             }
 
 
-pg_stat_all_tables = pg_statio_user_tables = pg_statio_all_tables = pg_stat_user_tables
+pg_statio_all_tables = pg_statio_user_tables
 pg_stat_all_indexes = pg_stat_user_indexes
 
 

@@ -9,10 +9,12 @@ The planner ensures that bounds, filters and limits here contain nothing volatil
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
 from itertools import compress
 from typing import Any, Final, TypeVar
 
 from txndb.encoding.rows import join_rows
+from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Row
@@ -249,4 +251,6 @@ class VirtualScan(Operator):
             sequences = list(x.catalog.tracking(None).sequences(info.database_id))
             info.last_values = await session_of(x.env).sequences.last_values(sequences)
         # A query of the catalog adds nothing to the read set (rule D10).
+        if self.table.may_wait:
+            return list(await interruptible(partial(self.table.rows, x.catalog.tracking(None), info)))
         return [tuple(r) for r in self.table.rows(x.catalog.tracking(None), info)]

@@ -1,0 +1,129 @@
+"""Statistics in a simulated cluster: their refresh, their way to other nodes, and pg_stat_statements."""
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from txndb.errors import TxndbError
+from txndb.sql.catalog.store import STATISTICS
+from txndb.versions import BINARY_VERSION, Since
+
+FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
+
+
+@pytest.fixture
+def world(request):
+    made = LeaseWorld(binary_version=getattr(request, "param", BINARY_VERSION))
+    made.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
+    yield made
+    dispose_worlds()
+
+
+def planned(world, number, name="t"):
+    """Return what the planner of a node knows of a table."""
+    statistics = world.node(number).sql.services.statistics
+    return statistics.cache.of(world.run(statistics.reading()).catalog.table(100, name))
+
+
+def counters(world, number, columns, name="t"):
+    return world.at(number, f"SELECT {columns} FROM pg_stat_user_tables WHERE relname = '{name}'")[0]
+
+
+def stored_keys(world):
+    async def scan():
+        return [
+            key
+            async for batch in world.node(1).snapshot().scan(STATISTICS, STATISTICS + b"\xff")
+            for key, _ in batch
+        ]
+
+    return world.run(scan())
+
+
+def test_an_analysis_reaches_every_node_and_goes_with_its_table(world):
+    world.hosts[2].kill()
+    world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 200), "ANALYZE t")
+    assert planned(world, 1).columns[1].distinct == 5
+    world.wait(1)
+    assert planned(world, 2).columns[1].distinct == 5
+    world.join(3)
+    world.wait(3)
+    assert planned(world, 3).rows == 200 and planned(world, 3).columns[1].distinct == 5
+    world.at(2, "DROP TABLE t")
+    world.wait(3)
+    assert len(stored_keys(world)) == 1  # the sequence number
+    assert [world.node(number).sql.services.statistics.cache.summaries for number in (1, 2, 3)] == [{}] * 3
+
+
+def test_a_table_is_analyzed_once_after_enough_changes_on_all_nodes(world):
+    world.at(1, FILL.format(1, 1200))
+    world.wait(3)
+    assert counters(world, 2, "n_live_tup, n_tup_ins, n_mod_since_analyze, autoanalyze_count") == (
+        1200,
+        1200,
+        0,
+        1,
+    )
+    first = planned(world, 3)
+    world.at(2, "UPDATE t SET v = 9 WHERE k <= 100")
+    world.at(2, "BEGIN", "DELETE FROM t", "ROLLBACK")
+    world.wait(8)
+    assert counters(world, 3, "n_tup_upd, n_tup_del, n_mod_since_analyze, autoanalyze_count") == (
+        100,
+        0,
+        100,
+        1,
+    )
+    assert planned(world, 3) is first
+    world.at(3, "DELETE FROM t WHERE k > 1100")
+    world.wait(8)
+    assert counters(world, 1, "n_live_tup, n_mod_since_analyze, autoanalyze_count") == (1100, 0, 2)
+    assert 9 in planned(world, 1).columns[1].common_values
+
+
+def test_new_data_and_new_expressions_are_analyzed_at_once(world):
+    world.at(1, "CREATE TABLE c AS SELECT generate_series(1, 100) AS n")
+    world.at(1, "CREATE TABLE p (n int) PARTITION BY LIST (n)", "CREATE TABLE p1 PARTITION OF p DEFAULT")
+    world.at(1, "INSERT INTO p TABLE c")
+    world.wait(4)
+    assert [planned(world, 2, name).columns[0].distinct for name in ("c", "p", "p1")] == [-1] * 3
+    world.at(2, "CREATE INDEX ON c ((n % 3))", "ALTER TABLE c ADD later int")
+    world.wait(3)
+    assert planned(world, 3, "c").columns[3].distinct == 3
+    world.at(3, "TRUNCATE c")
+    world.wait(3)
+    assert planned(world, 1, "c").rows == 1
+    before = world.node(1).sql.services.statistics.cache.summaries.copy()
+    world.wait(40)
+    assert world.node(1).sql.services.statistics.cache.summaries == before
+
+
+@pytest.mark.parametrize("world", [Since.STATISTICS - 1], indirect=True)
+def test_before_the_gate_each_node_has_its_own_statistics(world):
+    world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 300), "ANALYZE t")
+    planned(world, 2)
+    world.wait(3)
+    assert planned(world, 1).columns and not planned(world, 2).columns
+    assert planned(world, 2).rows == 300 and not stored_keys(world)
+    with pytest.raises(TxndbError, match="before all members"):
+        world.at(1, "CREATE EXTENSION pg_stat_statements")
+
+
+def test_pg_stat_statements_adds_up_all_nodes(world):
+    listed = (
+        "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE 'SELECT v%' OR query LIKE '<%'"
+    )
+    world.at(1, "CREATE EXTENSION pg_stat_statements", "CREATE ROLE other", FILL.format(1, 9))
+    for number in (1, 2, 3):
+        world.at(number, f"SELECT v FROM t WHERE k IN ({', '.join('123'[:number])}) AND v < 7")
+    with pytest.raises(TxndbError):
+        world.at(1, "SELECT v FROM nosuch")
+    assert world.at(2, listed) == [("SELECT v FROM t WHERE k IN ($1 /*, ... */) AND v < $2", 3, 6)]
+    assert {row[0] for row in world.at(2, "SET ROLE other", listed)} == {"<insufficient privilege>"}
+    with pytest.raises(TxndbError, match="superuser"):
+        world.at(2, "SET ROLE other", "SELECT pg_stat_statements_reset()")
+    world.at(
+        3,
+        "SELECT public.pg_stat_statements_reset(0, 0, queryid) FROM pg_stat_statements(true) WHERE calls = 3",
+    )
+    assert world.at(2, listed) == []
+    assert world.at(1, "SELECT rows FROM pg_stat_statements WHERE query LIKE 'INSERT%'") == [(9,)]

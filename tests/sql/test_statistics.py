@@ -1,0 +1,149 @@
+"""Sampling, the planner's cache of statistics, and the texts of pg_stat_statements."""
+
+import pytest
+
+from tests.sql.harness import Database, run_async
+from txndb.sql.catalog.statistics import UNKNOWN_TABLE
+from txndb.sql.session.redaction import fingerprint
+from txndb.sql.session.statement_stats import Statements
+from txndb.sql.statistics import sampling
+from txndb.sql.statistics.sizes import RangeSize, index_span, measure
+
+
+class Example:
+    """A database with a table `t`."""
+
+    def __init__(self):
+        self.db = Database()
+        self.statistics = self.db.services.statistics
+
+    async def run(self, *statements):
+        session = await self.db.session()
+        for sql in statements:
+            await session.execute(sql)
+        return session
+
+    async def table(self):
+        return (await self.statistics.reading()).catalog.table(100, "t")
+
+    async def planned(self):
+        return self.statistics.cache.of(await self.table())
+
+
+def test_a_sample_estimates_a_larger_table():
+    async def work():
+        example = Example()
+        await example.run(
+            """CREATE TABLE t AS SELECT g, g % 500 AS many,
+                CASE WHEN g % 4 = 0 THEN 0 WHEN g % 4 > 1 THEN g END AS mixed,
+                jsonb_build_object('a', g) AS doc, ARRAY[g] AS list FROM generate_series(1, 12000) g""",
+            "SET default_statistics_target = 5",
+            "ANALYZE t",
+        )
+        found = await example.planned()
+        unique, many, mixed, doc, items = (found.columns[at] for at in range(5))
+        assert found.rows == 12000 and unique.distinct == -1 and unique.correlation == 1
+        assert unique.histogram == pytest.approx(range(0, 12001, 2400), abs=500)
+        assert many.distinct == pytest.approx(500, rel=0.1)
+        assert mixed.null_fraction == pytest.approx(0.25, abs=0.04) and mixed.common_values == (0,)
+        assert mixed.common_frequencies == pytest.approx((0.25,), abs=0.04)
+        assert len(doc.histogram) == len(items.histogram) == 5
+
+    run_async(work())
+
+
+def test_the_sample_of_wide_rows_is_bounded(monkeypatch):
+    async def work():
+        example = Example()
+        await example.run("CREATE TABLE t AS SELECT g, repeat('x', 2000) AS v FROM generate_series(1, 200) g")
+        event, sampled = await example.statistics.analyze(
+            await example.statistics.reading(), await example.table(), 100
+        )
+        assert event.size.rows == 200 and 10 <= sampled <= 50 and len(event.columns) < 1000
+
+    monkeypatch.setattr(sampling, "SAMPLE_BYTES_MAX", 100_000)
+    run_async(work())
+
+
+def test_the_planner_gets_a_new_object_only_for_a_large_change():
+    async def work():
+        example, fill = Example(), "INSERT INTO t SELECT generate_series(1, {})"
+        await example.run("CREATE TABLE t (a int)")
+        assert (await example.planned()).rows == UNKNOWN_TABLE.rows
+        await example.run(fill.format(200), "ANALYZE t")
+        first, generation = await example.planned(), example.statistics.cache.generation
+        await example.run(fill.format(150), "COMMENT ON TABLE t IS 'the same columns'")
+        assert await example.planned() is first and example.statistics.cache.generation == generation
+        loading = await example.run("BEGIN", fill.format(1000))
+        assert (await example.planned()).rows == 1350 and example.statistics.cache.generation > generation
+        await loading.execute("ROLLBACK")
+        assert (await example.planned()).rows == 350
+        await example.run(*["INSERT INTO t SELECT generate_series(1, 90)"] * 5)
+        assert (await example.planned()).rows == 800 and (await example.planned()).columns
+
+    run_async(work())
+
+
+def test_an_uncommitted_analysis_is_for_the_planner_only():
+    async def work():
+        example = Example()
+        writer = await example.run(
+            "CREATE TABLE t (a int)", "BEGIN", "INSERT INTO t VALUES (1), (2)", "ANALYZE t"
+        )
+        table, cache = await example.table(), example.statistics.cache
+        assert cache.of(table).columns[0].histogram == (1, 2) and not cache.analyzed_columns(
+            table, False, None
+        )
+        await writer.execute("COMMIT")
+        assert cache.analyzed_columns(table, False, None) and cache.summary(table.id).rows == 2
+
+    run_async(work())
+
+
+def test_a_table_of_many_ranges_is_measured_from_three():
+    async def work():
+        example = Example()
+        await example.run(
+            "CREATE TABLE t (a int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 600)"
+        )
+        table, view = await example.table(), example.db.kv.snapshot()
+        keys = [key async for batch in view.scan(*index_span(table, table.primary)) for key, _ in batch]
+        bounds = [b"", keys[50], keys[250], keys[350], keys[550], b"\xff"]
+
+        async def range_sizes(start, end):  # the first and the last range also hold other tables
+            return list(map(RangeSize, bounds, bounds[1:], (10**9, 2000, 1000, 2000, 10**9)))
+
+        size = await measure(view, range_sizes, table, table.primary)
+        assert (size.entries, size.ranges) == (600, 5)
+
+    run_async(work())
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("SELECT 'secret', $1 -- note\n FROM t1 WHERE a = $1;", "SELECT $1, $2 FROM t1 WHERE a = $2"),
+        (
+            "select a ? 'k' from t where b in (-1, 2::int8,$3)",
+            "select a ? $1 from t where b in ($2 /*, ... */)",
+        ),
+        ("SELECT ARRAY[1, 2], a IN (1, b)", "SELECT ARRAY[$1 /*, ... */], a IN ($2, b)"),
+        (
+            "INSERT INTO t VALUES (1, f(2)), (3, NULL) RETURNING 4",
+            "INSERT INTO t VALUES ($1, f($2)) /*, ... */ RETURNING $3",
+        ),
+        ("ALTER ROLE r PASSWORD secret", "ALTER ROLE r PASSWORD ?"),
+    ],
+)
+def test_fingerprints(text, shown):
+    assert fingerprint(text) == shown
+
+
+def test_a_list_longer_than_the_text_limit_is_folded():
+    statements = Statements(slow_us=9)
+    for count in (2, 3000):
+        items = ", ".join(f"${n + 1}" for n in range(count))
+        statements.count(
+            10, 100, f"SELECT a FROM t WHERE a IN ({items}) LIMIT ${count + 1}", None, 1, failed=False
+        )
+    assert [stats.calls for stats in statements.by_key.values()] == [2]

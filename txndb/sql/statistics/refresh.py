@@ -1,0 +1,255 @@
+"""Refreshes statistics in the background, as PostgreSQL's autovacuum does.
+
+A node looks at the tables that it has written, altered, or planned without knowing their size. It counts the rows of
+one that is new, truncated or rewritten, and analyzes one that has changed enough. A node without such tables sends no
+request at all.
+
+Invariants:
+1. At most one round runs at a time.
+2. Over time, counting and analyzing take at most `SHARE` of the node's time.
+3. A node claims a large table in the stored statistics before it analyzes it, so that no other node does the same.
+
+`on_time` drives it, about once a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, NamedTuple, Protocol
+
+from txndb.errors import TxndbError
+from txndb.sql.catalog.descriptors import TableDesc, holds_index_expression
+from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.statistics import TableSummary
+from txndb.sql.statistics.analyze import storage_parameter
+from txndb.sql.statistics.service import StatisticsService
+from txndb.sql.statistics.summary import Changes, Claimed
+
+THRESHOLD: Final = 50
+SCALE_FACTOR: Final = 0.1
+"""These two are the defaults of `autovacuum_analyze_threshold` and `autovacuum_analyze_scale_factor`."""
+SHARE: Final = 0.05
+CREDIT_US_MAX: Final = 15_000_000
+"""A node that has been idle may work this long at once, as after a bulk load of several tables."""
+INTERVAL_US_MIN: Final = 5_000_000
+INTERVAL_US_MAX: Final = 60_000_000
+"""The time between two automatic analyses of a table doubles from the least to the most, unless it was bulk loaded."""
+BULK_ROWS: Final = 1000
+QUIET_US: Final = 500_000
+STORE_US: Final = 30_000_000
+"""A node stores its row counts of a table at most this often."""
+RETRY_US: Final = 5_000_000
+CLAIM_US: Final = 60_000_000
+CLAIM_US_PER_ROW: Final = 20
+
+
+class RefreshHost(Protocol):
+    """The node that runs the rounds."""
+
+    @property
+    def node(self) -> int: ...
+    def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]: ...
+
+
+class _Postponed(NamedTuple):
+    """A table that is due for analysis at `until_us`. With `may_hurry` it is due as soon as a bulk load has ended."""
+
+    until_us: int
+    may_hurry: bool
+
+
+class Refresher:
+    """The background work of one node."""
+
+    def __init__(
+        self,
+        service: StatisticsService,
+        host: RefreshHost,
+        monotonic_us: Callable[[], int],
+        log: Callable[[str], None],
+        target: int,
+    ) -> None:
+        self.is_behind = True
+        """Whether another node may have stored statistics that this one lacks."""
+        self._service, self._cache = service, service.cache
+        self._host, self._now_us, self._log, self._target = host, monotonic_us, log, target
+        self._running = self._was_shared = self._has_started = False
+        self._retry_us = self._catalog_version = 0
+        self._credit_us, self._credited_us = float(CREDIT_US_MAX), monotonic_us()
+        self._stored_us: dict[int, int] = {}
+        self._thresholds: dict[int, float] = {}
+        self._postponed: dict[int, _Postponed] = {}
+
+    def on_time(self) -> None:
+        """Start a round if there is work."""
+        now_us = self._now_us()
+        if self._running or now_us < self._retry_us:
+            return
+        if self._service.is_shared != self._was_shared:
+            self.is_behind = self._was_shared = True
+        self._credit_us = min(CREDIT_US_MAX, self._credit_us + SHARE * (now_us - self._credited_us))
+        self._credited_us = now_us
+        to_store = [table_id for table_id in self._cache.pending if self._is_worth_storing(table_id, now_us)]
+        self._cache.to_examine.update(dict.fromkeys(self._maybe_due(now_us)))
+        has_work = self._cache.to_examine and self._credit_us > 0
+        if has_work or to_store or self._cache.storing or (self.is_behind and self._was_shared):
+            self._running = True
+            self._host.spawn(self._run(to_store), "statistics")
+
+    def _is_worth_storing(self, table_id: int, now_us: int) -> bool:
+        if now_us >= self._stored_us.get(table_id, -STORE_US) + STORE_US:
+            return True
+        return not all(isinstance(event, Changes) for event in self._cache.pending[table_id])
+
+    def _maybe_due(self, now_us: int) -> list[int]:
+        """Return the tables that are written and have passed their thresholds, or whose postponement may be over."""
+        due = []
+        for table_id in {**self._cache.pending, **self._postponed}:
+            summary, postponed = self._cache.summary(table_id), self._postponed.get(table_id)
+            if postponed is None:
+                is_due = summary.changed > self._thresholds.get(table_id, -1)
+            else:
+                is_due = now_us >= postponed.until_us or (
+                    postponed.may_hurry and self._is_loaded(table_id, summary)
+                )
+            if is_due:
+                due.append(table_id)
+        return due
+
+    async def _run(self, to_store: list[int]) -> None:
+        try:
+            await self._round(to_store)
+        except TxndbError:  # the cluster is unavailable, and all work is still queued
+            self.is_behind, self._retry_us = True, self._now_us() + RETRY_US
+        finally:
+            self._running = False
+
+    async def _round(self, to_store: list[int]) -> None:
+        service, cache = self._service, self._cache
+        self.is_behind = False
+        await service.catch_up()
+        if not self._has_started:  # the node that wrote these tables may have stopped before it analyzed them
+            self._has_started = True
+            cache.on_altered(
+                key for key, one in cache.summaries.items() if one.changed > _threshold(None, one)
+            )
+        self._stored_us.update(dict.fromkeys(to_store, self._now_us()))
+        await service.store(to_store)
+        cache.on_altered(key for key in to_store if key not in self._postponed)
+        if not (cache.to_examine or cache.summaries):
+            return
+        examined = list(cache.to_examine)
+        catalog = (await service.reading()).catalog
+        known = [*cache.summaries, *self._stored_us] if catalog.version != self._catalog_version else []
+        await self._forget([key for key in (*examined, *known) if catalog.by_id(key) is None])
+        self._catalog_version = catalog.version
+        for table_id in examined:
+            if self._credit_us > 0 and cache.to_examine.pop(table_id, False) is None:
+                await self._examine_within_budget(table_id)
+
+    async def _forget(self, table_ids: list[int]) -> None:
+        await self._service.store(table_ids)
+        for table_id in table_ids:
+            for known in (self._cache.to_examine, self._stored_us, self._thresholds, self._postponed):
+                known.pop(table_id, None)
+
+    async def _examine_within_budget(self, table_id: int) -> None:
+        began_us = self._now_us()
+        try:
+            await self._examine(table_id)
+        except Exception as error:  # noqa: BLE001 - statistics are no reason to stop the node
+            self._log(f"refreshing the statistics of table {table_id} has failed: {type(error).__name__}")
+            self._postponed[table_id] = _Postponed(self._now_us() + INTERVAL_US_MAX, may_hurry=False)
+            self._retry_us = self._now_us() + RETRY_US
+        else:
+            self._credit_us -= self._now_us() - began_us
+        await asyncio.sleep(0)
+
+    async def _examine(self, table_id: int) -> None:
+        """Count a table if its size is unknown, and analyze it if it is due."""
+        cache, reading = self._cache, await self._service.reading()
+        table, before = reading.catalog.by_id(table_id), cache.summary(table_id)
+        self._postponed.pop(table_id, None)
+        if not isinstance(table, TableDesc):
+            return
+        is_rewritten = before.index_id != table.primary.id
+        if is_rewritten:
+            counted = await self._service.count(reading, table)
+            if cache.summary(table_id).counted_us == before.counted_us:
+                cache.add(table_id, counted)
+        summary = cache.summary(table_id)
+        self._thresholds[table_id] = threshold = _threshold(table, summary)
+        if threshold < float("inf"):
+            is_urgent = _has_new_expression(table, summary)
+            if is_urgent or self._changed(reading.catalog, table, summary) > threshold:
+                await self._analyze_or_postpone(table, summary, is_urgent or is_rewritten)
+        if cache.summary(table_id).counted_us != before.counted_us:
+            cache.on_altered(parent.id for parent in ancestors_of(reading.catalog, table))
+
+    def _changed(self, catalog: Catalog, table: TableDesc, summary: TableSummary) -> int:
+        """Return the rows that have changed since the last analysis. A partitioned table has no counters of its own."""
+        if not table.strategy:
+            return summary.changed
+        members = [self._cache.summary(one.id) for one in storage_tables_of(catalog, table)]
+        analyzed_us = max(summary.analyze_us, summary.autoanalyze_us)
+        newer = sum(one.rows for one in members if one.autoanalyze_us > analyzed_us)
+        return max(summary.changed, newer, abs(sum(one.rows for one in members) - summary.rows))
+
+    async def _analyze_or_postpone(self, table: TableDesc, summary: TableSummary, is_urgent: bool) -> None:
+        service, cache = self._service, self._cache
+        now_us = service.wall_us()
+        interval_us = min(INTERVAL_US_MAX, INTERVAL_US_MIN << min(8, max(0, summary.autoanalyze_count - 1)))
+        wait_us = summary.autoanalyze_us + interval_us - now_us
+        if wait_us > 0 and not (is_urgent or self._is_loaded(table.id, summary)):
+            self._postponed[table.id] = _Postponed(self._now_us() + min(wait_us, interval_us), may_hurry=True)
+            return
+        if not await self._claim(table, summary, now_us):
+            self._postponed[table.id] = _Postponed(self._now_us() + RETRY_US, may_hurry=False)
+            return
+        reading = await service.reading()
+        current = reading.catalog.by_id(table.id)
+        if isinstance(current, TableDesc):
+            event, _ = await service.analyze(reading, current, self._target, automatic=True)
+            if cache.summary(table.id).analyses == summary.analyses:  # otherwise ANALYZE was run meanwhile
+                cache.add(table.id, event)
+                self._thresholds[table.id] = _threshold(current, cache.summary(table.id))
+                await service.store([table.id])
+
+    def _is_loaded(self, table_id: int, summary: TableSummary) -> bool:
+        """Return whether a table has grown or shrunk in bulk since its last count, and the writes have paused."""
+        events = self._cache.pending.get(table_id, ())
+        last_us = max((event.last_us for event in events if isinstance(event, Changes)), default=0)
+        is_bulk = abs(summary.rows - summary.counted_rows) > BULK_ROWS + SCALE_FACTOR * summary.counted_rows
+        return is_bulk and last_us < self._service.wall_us() - QUIET_US
+
+    async def _claim(self, table: TableDesc, summary: TableSummary, now_us: int) -> bool:
+        if summary.rows < BULK_ROWS:  # the claim would cost as much as the analysis
+            return True
+        claim = Claimed(
+            self._host.node, now_us, now_us + CLAIM_US + CLAIM_US_PER_ROW * summary.rows, summary.analyses
+        )
+        if claim.applied_to(summary) is not summary:
+            self._cache.add(table.id, claim)
+            await self._service.store([table.id])
+        now = self._cache.summary(table.id)
+        return (now.claimed_by, now.claimed_until_us) == (claim.node, claim.until_us)
+
+
+def _threshold(table: TableDesc | None, summary: TableSummary) -> float:
+    """Return the number of changed rows above which a table is analyzed."""
+    if table is not None and storage_parameter(table, "autovacuum_enabled") == "off":
+        return float("inf")
+    base = table and storage_parameter(table, "autovacuum_analyze_threshold")
+    factor = table and storage_parameter(table, "autovacuum_analyze_scale_factor")
+    return float(base or THRESHOLD) + float(factor or SCALE_FACTOR) * (
+        summary.counted_rows if summary.analyses else 0
+    )
+
+
+def _has_new_expression(table: TableDesc, summary: TableSummary) -> bool:
+    """Return whether an index on an expression, or a partial one, was built after the table's last analysis."""
+    new = [index for index in table.indexes if index.valid and index.id not in summary.index_sizes]
+    columns = (table.column_at(position) for index in new for position in index.inputs)
+    return bool(summary.analyses and summary.rows) and any(map(holds_index_expression, columns))

@@ -1,0 +1,129 @@
+"""The functions that measure tables, indexes and databases.
+
+A size is that of the current keys and values of one replica, without compression or old versions. A table is stored in
+its primary index: the rows count for the table, and the keys for the index of its primary key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.bridge import wait, yield_point
+from txndb.sql.catalog.acl.lists import CONNECT
+from txndb.sql.catalog.descriptors import (
+    READ_ALL_STATS_ID,
+    DatabaseDesc,
+    Descriptor,
+    IndexDesc,
+    SequenceDesc,
+    TableDesc,
+    encode_descriptor,
+)
+from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.store import sequence_key
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.system.functions import relations_by_oid
+from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
+
+_FORKS: Final = ("main", "fsm", "vm", "init")
+_TABLESPACES: Final = {1663: "pg_default", 1664: "pg_global"}
+
+
+def _stored(context: CatalogContext, table: TableDesc, index: IndexDesc) -> tuple[int, int]:
+    """Return the bytes of an index's keys and those of its values."""
+    running = context.info.running
+    yield_point(200)
+    return wait(context.info.storage.index_bytes(running.txn if running else None, table, index))
+
+
+def _table_bytes(context: CatalogContext, table: TableDesc) -> int:
+    keys, values = _stored(context, table, table.primary)
+    return values if table.has_primary_key else keys + values
+
+
+def _index_bytes(context: CatalogContext, table: TableDesc, index: IndexDesc) -> int:
+    keys, values = _stored(context, table, index)
+    return keys if index.id == table.primary.id else keys + values
+
+
+def _total_bytes(context: CatalogContext, table: TableDesc) -> int:
+    return sum(sum(_stored(context, table, index)) for index in table.all_indexes)
+
+
+def _untracked(context: CatalogContext) -> CatalogContext:
+    """Return a context whose look-ups stay out of the read set, so that measuring conflicts with no DDL."""
+    return CatalogContext(context.catalog.tracking(None), context.info, virtual=context.virtual)
+
+
+def _size(part: str, context: CatalogContext, oid: int, fork: str = "main") -> int | None:
+    """Return the size of a relation's "table", "indexes" or "total", or None if there is no such relation."""
+    context = _untracked(context)
+    catalog, here, named = context.catalog, context.info.database_id, relations_by_oid(context).get(oid)
+    if named is None:
+        return None
+    if fork not in _FORKS:
+        raise sql_error(
+            "22023", "invalid fork name", hint='Valid fork names are "main", "fsm", "vm", and "init".'
+        )
+    found, schema = by_oid(context, oid), catalog.schema(named[0], here)
+    if fork != "main":
+        return 0
+    if isinstance(found, TableDesc):
+        if part == "indexes":
+            return sum(_index_bytes(context, found, index) for index in found.named_indexes)
+        return _table_bytes(context, found) if part == "table" else _total_bytes(context, found)
+    if part == "indexes":
+        return 0
+    if isinstance(found, SequenceDesc):
+        return len(sequence_key(oid)) + INT8.length
+    index = catalog.index(here, named[1], schema.id) if schema is not None else None
+    return _index_bytes(context, *index) if index is not None else 0
+
+
+def _objects_bytes(context: CatalogContext, objects: Iterable[Descriptor]) -> int:
+    """Return the size of the objects' descriptors and data."""
+    return sum(
+        len(encode_descriptor(one)) + (_total_bytes(context, one) if isinstance(one, TableDesc) else 0)
+        for one in objects
+    )
+
+
+def _database_size(context: CatalogContext, name: str | int) -> int | None:
+    context = _untracked(context)
+    catalog, may = context.catalog, context.info.acl_checker(context.catalog)
+    database = catalog.database(name) if isinstance(name, str) else catalog.by_id(name)
+    if not isinstance(database, DatabaseDesc):
+        if isinstance(name, str):
+            raise sql_error("3D000", f'database "{name}" does not exist')
+        return None
+    if not may.acts_for(READ_ALL_STATS_ID):
+        may.must_have(database, CONNECT)
+    return _objects_bytes(context, [database, *catalog.contents(database.id)])
+
+
+def _tablespace_size(context: CatalogContext, name: str | int) -> int | None:
+    context = _untracked(context)
+    catalog, found = context.catalog, name if isinstance(name, str) else _TABLESPACES.get(name)
+    if found == "pg_default":
+        return sum(_objects_bytes(context, [one, *catalog.contents(one.id)]) for one in catalog.databases())
+    if found == "pg_global":
+        if not context.info.acl_checker(catalog).acts_for(READ_ALL_STATS_ID):
+            raise sql_error("42501", "permission denied for tablespace pg_global")
+        return _objects_bytes(context, catalog.roles())
+    if found is not None:
+        raise sql_error("42704", f'tablespace "{name}" does not exist')
+    return None
+
+
+def size_functions() -> Iterator[CatalogFunction]:
+    f = partial(CatalogFunction, volatility="v")
+    yield f("pg_relation_size", (REGCLASS, TEXT), INT8, partial(_size, "table"), optional=1)
+    yield f("pg_table_size", (REGCLASS,), INT8, partial(_size, "table"))
+    yield f("pg_indexes_size", (REGCLASS,), INT8, partial(_size, "indexes"))
+    yield f("pg_total_relation_size", (REGCLASS,), INT8, partial(_size, "total"))
+    yield f("pg_database_size", (ANY,), INT8, _database_size)
+    yield f("pg_tablespace_size", (ANY,), INT8, _tablespace_size)

@@ -1,0 +1,203 @@
+"""Shows the statistics of tables: pg_stats, pg_statistic, pg_stat_user_tables, and the sizes in pg_class."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from txndb.errors import TxndbError
+from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.acl.lists import SELECT
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.statistics import ColumnStatistics, TableSummary, has_histogram
+from txndb.sql.catalog.virtual import CatalogContext, Rows, SessionInfo
+from txndb.sql.executor.table import column_type
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.system.objects import schema_name
+from txndb.sql.system.relations import Relation, Row, View
+from txndb.sql.types import text_formatter
+from txndb.sql.types.core import INT8, OID
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+PAGE_BYTES: Final = 8192
+_COUNTERS: Final = {
+    "live_tuples": "rows",
+    "mod_since_analyze": "changed",
+    "tuples_inserted": "inserted",
+    "tuples_updated": "updated",
+    "tuples_deleted": "deleted",
+}
+"""Maps the functions pg_stat_get_… to the fields of `TableSummary`."""
+
+
+def _reader(info: SessionInfo) -> object:
+    """Return the session's uncommitted events, by which it sees its own analyses, or None if it has none."""
+    return (info.running and info.running.table_events) or None
+
+
+def _real(value: float) -> float:
+    return array("f", (value,))[0]
+
+
+class _Attribute(NamedTuple):
+    """An analyzed column of a table, or an expression of one of its indexes."""
+
+    table: TableDesc
+    relation: TableDesc | IndexDesc
+    number: int
+    column: ColumnDesc
+    inherited: bool
+    found: ColumnStatistics
+
+
+def _attributes(view: View) -> Iterator[_Attribute]:
+    for table in view.catalog.tables(view.info.database_id):
+        for inherited in (False, True):
+            found = view.info.statistics.analyzed_columns(table, inherited, _reader(view.info))
+            yield_point(1 + 100 * len(found))
+            for column in table.columns if found else ():
+                if column.position in found and not column.hidden:
+                    yield _Attribute(
+                        table, table, column.position + 1, column, inherited, found[column.position]
+                    )
+            for index in table.indexes if found and not inherited else ():
+                for at, column in enumerate(map(table.column_at, index.columns)):
+                    if column.position in found and column.hidden:
+                        yield _Attribute(table, index, at + 1, column, False, found[column.position])
+
+
+def _lists(view: View, one: _Attribute) -> tuple[list[str] | None, list[float] | None, list[str] | None]:
+    """Return the most common values, their frequencies and the histogram."""
+    type_, found = column_type(one.column), one.found
+    show = text_formatter(type_, view.info.env)
+    try:
+        common = list(map(show, found.common_values))
+        bounds = list(map(show, found.histogram)) if has_histogram(type_) else []
+    except TxndbError:  # a value is the label of an enum that is newer than this transaction's catalog
+        return None, None, None
+    return common or None, list(map(_real, found.common_frequencies)) or None, bounds or None
+
+
+def pg_stats(view: View) -> Iterator[Row]:
+    """List the columns that the role may read, of tables in which no policy hides rows from it."""
+    may = view.info.acl_checker(view.catalog)
+    for one in _attributes(view):
+        table, found = one.table, one.found
+        is_readable = (
+            may.has_columns(table, SELECT, (one.column.position,))
+            if one.relation is table
+            else may.owns(table)
+        )
+        if is_readable and not may.is_under_policies(table):
+            common, frequencies, bounds = _lists(view, one)
+            yield {
+                "schemaname": schema_name(view, table.schema_id),
+                "tablename": one.relation.name,
+                "attname": one.column.name,
+                "inherited": one.inherited,
+                "null_frac": _real(found.null_fraction),
+                "avg_width": found.width,
+                "n_distinct": _real(found.distinct),
+                "most_common_vals": common,
+                "most_common_freqs": frequencies,
+                "histogram_bounds": bounds,
+                "correlation": None if found.correlation is None else _real(found.correlation),
+            }
+
+
+def pg_statistic(view: View) -> Iterator[Row]:
+    for one in _attributes(view):
+        found, (common, frequencies, bounds) = one.found, _lists(view, one)
+        correlation = None if found.correlation is None else [_real(found.correlation)]
+        row: dict[str, Any] = {
+            "starelid": one.relation.id,
+            "staattnum": one.number,
+            "stainherit": one.inherited,
+            "stanullfrac": _real(found.null_fraction),
+            "stawidth": found.width,
+            "stadistinct": _real(found.distinct),
+        }
+        slots = [
+            slot
+            for slot in ((1, frequencies, common), (2, None, bounds), (3, correlation, None))
+            if any(slot[1:])
+        ]
+        for at, (kind, numbers, values) in enumerate(slots, 1):
+            row |= {f"stakind{at}": kind, f"stanumbers{at}": numbers, f"stavalues{at}": values}
+        yield row
+
+
+def _time(unix_us: int) -> int | None:
+    return unix_us - UNIX_EPOCH_US if unix_us else None
+
+
+def pg_stat_user_tables(view: View) -> Iterator[Row]:
+    for table in view.catalog.tables(view.info.database_id):
+        summary = view.info.statistics.summary(table.id, _reader(view.info))
+        yield_point(10)
+        yield {
+            "relid": table.id,
+            "schemaname": schema_name(view, table.schema_id),
+            "relname": table.name,
+            "n_tup_ins": summary.inserted,
+            "n_tup_upd": summary.updated,
+            "n_tup_del": summary.deleted,
+            "n_tup_hot_upd": 0,
+            "n_live_tup": summary.rows,
+            "n_mod_since_analyze": summary.changed,
+            "last_vacuum": _time(summary.vacuum_us),
+            "last_analyze": _time(summary.analyze_us),
+            "last_autoanalyze": _time(summary.autoanalyze_us),
+            "vacuum_count": summary.vacuum_count,
+            "autovacuum_count": 0,
+            "analyze_count": summary.analyze_count,
+            "autoanalyze_count": summary.autoanalyze_count,
+        }
+
+
+pg_stat_all_tables = pg_stat_user_tables
+
+
+def _counter(field: str, context: CatalogContext, oid: int) -> int:
+    counted: int = getattr(context.info.statistics.summary(oid, _reader(context.info)), field)
+    return counted
+
+
+def counter_functions() -> Iterator[CatalogFunction]:
+    for name, field in _COUNTERS.items():
+        yield CatalogFunction(
+            f"pg_stat_get_{name}", (OID,), INT8, partial(_counter, field), reads_catalog=False
+        )
+
+
+def _sizes(table: TableDesc, summary: TableSummary) -> Iterator[tuple[int, tuple[int, float]]]:
+    """Yield the oid, pages and rows of a table and its indexes, as of the last ANALYZE or VACUUM."""
+    if summary.index_id == table.primary.id and (summary.analyses or summary.vacuum_count):
+        size_bytes = round(summary.counted_rows * summary.row_bytes)
+        yield table.id, (-1 if table.strategy else -(-size_bytes // PAGE_BYTES), _real(summary.counted_rows))
+        for index_id, (entries, size_bytes) in () if table.strategy else summary.index_sizes.items():
+            yield index_id, (-(-size_bytes // PAGE_BYTES), _real(entries))
+
+
+def with_sizes(pg_class: Relation, rows: Rows) -> Rows:
+    """Wrap the rows of pg_class, which are cached with the catalog, so that they have `relpages` and `reltuples`."""
+    at = [column.name for column in pg_class.columns].index("relpages")
+
+    def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
+        plain, reader, key = rows(catalog, info), _reader(info), ("pg_class sizes", info.database_id)
+        cached: Any = catalog.derived.get(key)
+        if reader is None and cached and cached[0] is plain and cached[1] == info.statistics.revision:
+            return cached[2]  # type: ignore[no-any-return]
+        tables = catalog.tables(info.database_id)
+        sizes = dict(
+            one for table in tables for one in _sizes(table, info.statistics.summary(table.id, reader))
+        )
+        made = [(*row[:at], *sizes[row[0]], *row[at + 2 :]) if row[0] in sizes else row for row in plain]
+        if reader is None:
+            catalog.derived[key] = plain, info.statistics.revision, made
+        return made
+
+    return sized
