@@ -208,7 +208,7 @@ def test_rows_of_uncommitted_ddl_are_seen_by_its_transaction_alone() -> None:
 
 def test_every_system_relation_can_be_read() -> None:
     async def story() -> None:
-        session = await make_session(*SAMPLE)
+        session = await make_session(*SAMPLE, "create extension pg_stat_statements", "analyze")
         for relation in read_relations():
             result = await session.execute(f"select * from {relation.schema}.{relation.name}")
             assert all(len(row) == len(relation.columns) for row in result.rows)
