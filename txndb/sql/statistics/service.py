@@ -23,6 +23,8 @@ from txndb.versions import Since
 
 TABLES_PER_TRANSACTION: Final = 200
 COLUMNS_PER_READ: Final = 16
+COUNTED_ROWS_MAX: Final = 20_000
+"""The size functions take the number of rows of a larger table from its statistics."""
 
 
 class Reading(NamedTuple):
@@ -77,23 +79,22 @@ class StatisticsService:
         return Counted(size, reading.at_us, changed)
 
     async def _index_sizes(self, view: ReadView, table: TableDesc, rows: int) -> dict[int, tuple[int, int]]:
-        """Return the rows and bytes of each finished index. One that has an entry for each row need not be counted."""
+        """Return the rows and bytes of each finished index."""
         sizes = {}
         for index in filter(lambda one: one.valid, table.named_indexes):
-            per_row = (
-                2 if virtual_inputs(table, index) else 1
-            )  # the values of expressions have entries of their own
-            known = rows * per_row if index.where < 0 and not index.opclasses else None
-            size = await measure(view, self.range_sizes, table, index, known)
+            size = await measure(view, self.range_sizes, table, index, _entries(table, index, rows))
             entry_bytes = size.key_bytes + (0 if index is table.primary else size.value_bytes)
-            indexed = rows if index.where < 0 else min(rows, size.entries // per_row)
+            indexed = rows if index.where < 0 else min(rows, size.entries // _entries_per_row(table, index))
             sizes[index.id] = indexed, round(size.entries * entry_bytes)
         return sizes
 
     async def index_bytes(self, txn: Txn | None, table: TableDesc, index: IndexDesc) -> tuple[int, int]:
         """Return the bytes of an index's keys and those of its values, with the transaction's own writes."""
         view = self._kv.snapshot() if txn is None else txn.unlocked_view()
-        size = await measure(view, self.range_sizes, table, index)
+        summary = self.cache.summary(table.id)
+        is_known = summary.index_id == table.primary.id and summary.rows >= COUNTED_ROWS_MAX
+        entries = _entries(table, index, summary.rows) if is_known and not (txn and txn.writes) else None
+        size = await measure(view, self.range_sizes, table, index, entries)
         return round(size.entries * size.key_bytes), round(size.entries * size.value_bytes)
 
     async def analyze(
@@ -194,3 +195,14 @@ class StatisticsService:
                 cache.summaries[table_id], self._sequence = summary, summary.sequence
                 cache.on_changed(table_id)
             await asyncio.sleep(0)
+
+
+def _entries_per_row(table: TableDesc, index: IndexDesc) -> int:
+    """The values of an index's expressions have entries of their own."""
+    return 2 if virtual_inputs(table, index) else 1
+
+
+def _entries(table: TableDesc, index: IndexDesc, rows: int) -> int | None:
+    """Return the number of an index's entries if it follows from the rows, as it does unless the index is partial or
+    inverted."""
+    return rows * _entries_per_row(table, index) if index.where < 0 and not index.opclasses else None
