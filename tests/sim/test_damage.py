@@ -12,6 +12,7 @@ from tests.cluster.leaseworld import LeaseWorld
 from tests.cluster.replicas.test_rejoin import applied, fall_behind
 from tests.sim.test_network import Member, Net
 from txndb.cluster.clocks.watch import ClockWatch
+from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.errors import DamagedError
 from txndb.sim.machine.network import NetworkOptions, damaged
 
@@ -111,6 +112,7 @@ def _harm(
         """So that no other call is under way."""
 
     monkeypatch.setattr(ClockWatch, "check", compare_nothing)
+    monkeypatch.setattr(StatisticsPeers, "_maybe_tell", lambda peers: None)
     wire, seen = world.network.wire, list[str]()
 
     def chosen(message: bytes, what: str) -> bytes:

@@ -28,7 +28,7 @@ from txndb.sql.statistics.columns import (
     decode_distributions,
     keyed_columns,
 )
-from txndb.sql.statistics.summary import Analyzed, Changes, Event, after, last_columns
+from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, after, last_columns
 
 ROWS_MIN: Final = 10
 """A table that was never analyzed is planned with at least this many rows, because it is probably being filled."""
@@ -130,6 +130,14 @@ class StatisticsCache(StatisticsSource):
         """Queue an event to be stored."""
         self.pending.setdefault(table_id, []).append(event)
         self.on_changed(table_id)
+
+    def add_count(self, table_id: int, counted: Counted) -> None:
+        """Queue a count. That a new table is empty is not stored, because each node can find that out as cheaply."""
+        if counted.size.rows or self.summaries.get(table_id, NO_SUMMARY).sequence or self._events(table_id):
+            self.add(table_id, counted)
+        else:
+            self.summaries[table_id] = counted.applied_to(self.summaries.get(table_id, NO_SUMMARY))
+            self.on_changed(table_id)
 
     def on_changed(self, table_id: int) -> None:
         """Replace what `of` returns for a table, if its statistics have changed enough."""

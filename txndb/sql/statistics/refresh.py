@@ -178,7 +178,7 @@ class Refresher:
         if is_rewritten:
             counted = await self._service.count(reading, table)
             if cache.summary(table_id).counted_us == before.counted_us:
-                cache.add(table_id, counted)
+                cache.add_count(table_id, counted)
         summary = cache.summary(table_id)
         self._thresholds[table_id] = threshold = _threshold(table, summary)
         if threshold < float("inf"):
