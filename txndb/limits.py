@@ -93,8 +93,8 @@ LOCKED_SPANS_MAX: Final = 64
 CHECKED_LOCKS_MAX: Final = 4096
 """The most locks that one commit request validates. A commit validates in pages, and yields between them."""
 SCAN_PAGE_BYTES_MAX: Final = 1024 * 1024
-PAGE_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The size of a node's cache of scanned pages."""
+PAGE_CACHE_BYTES_MIN: Final = 32 * 1024 * 1024
+"""A node's cache of scanned pages is half as large as its block cache, and at least this large."""
 GC_TTL_US: Final = 4 * 3600 * 1_000_000
 GC_EVERY_US: Final = 60_000_000
 OUTCOME_TTL_US: Final = 600 * 1_000_000

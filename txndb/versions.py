@@ -66,3 +66,5 @@ class Since:
     """Table statistics are stored, and nodes exchange their statement statistics."""
     MULTI_SPAN_SCANS: Final = 6
     """One request may scan many spans."""
+    COLUMN_PUSHDOWN: Final = 6
+    """A scan's program may ask for single columns, and use CASE, COALESCE and some functions."""

@@ -10,6 +10,8 @@ import pytest
 
 from tests.ranges.rangescript import stamp
 from tests.ranges.test_deadspans import begun, write
+from txndb.encoding.columns import ColumnSpec, column_reader
+from txndb.encoding.rows import join_rows, pack_row
 from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder import NEWEST
@@ -20,7 +22,7 @@ from txndb.storage import mvcc
 def _joined() -> tuple[mvcc.Take, Callable[[], bytes]]:
     pages: list[bytes] = []
 
-    def take(page: bytes) -> int:
+    def take(page: bytes, decoded: object) -> int:
         pages.append(page[5:])
         return len(pages)
 
@@ -63,10 +65,22 @@ def _must_be_sound(pages: PageCache, lru: PageLru) -> None:
 
 
 def test_the_page_used_last_leaves_last() -> None:
-    pages, lru = PageCache(), PageLru(3000)
+    pages, lru = PageCache(), PageLru(3600)
     for number in range(5):
         pages.keep(b"%d" % number, b"%d" % (number + 1), Timestamp(1), b"r" * 500, lru)
         first = pages.at(b"0", b"9", 1)
         assert first is not None
         lru.use(first)
     assert pages.starts == [b"0", b"3", b"4"]
+
+
+def test_decoded_columns_stay_only_while_there_is_room() -> None:
+    pages, lru = PageCache(), PageLru(3000)
+    page = pages.keep(b"a", b"b", Timestamp(1), join_rows([pack_row((n, f"{n}.0")) for n in range(40)]), lru)
+    assert page is not None
+    column_reader([ColumnSpec(0, "int", None)])(page.rows, page.decoded)
+    lru.use(page)
+    assert page.decoded.columns and lru.bytes == page.size > 2000
+    assert column_reader([ColumnSpec(1, "decimal", None)])(page.rows, page.decoded) == [tuple(range(40))]
+    lru.use(page)
+    assert not page.decoded.columns and lru.bytes == page.size < 1000

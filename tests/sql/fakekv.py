@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from sortedcontainers import SortedDict
 
+from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import join_rows
 from txndb.errors import RetryError
 from txndb.ids import Timestamp, make_timestamp
@@ -18,7 +19,7 @@ from txndb.limits import NodeLimits
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn.api import KeyValue, Lock, Predicate, ScanOptions, Span, SpanBatch, Validity
 from txndb.txn.multispan import one_by_one
-from txndb.versions import BINARY_VERSION
+from txndb.versions import BINARY_VERSION, Since
 
 BATCH = 256
 START_US = 1_780_000_000_000_000
@@ -83,7 +84,7 @@ def reduce_page(reducer: ScanReducer, values: list[bytes]) -> list[KeyValue]:
     """One page's answer."""
     take, answer = reducer.start()
     for first in range(0, len(values), 100):
-        take(join_rows(values[first : first + 100]))
+        take(join_rows(values[first : first + 100]), DecodedColumns())
     return [(b"", answer())]
 
 
@@ -146,8 +147,8 @@ class FakeSnapshot:
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         return one_by_one(self.scan, spans, options)
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
-        return True
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+        return self.kv.version_in_use >= since
 
 
 class FakeTxn:
@@ -229,8 +230,10 @@ class FakeTxn:
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         return one_by_one(self.scan, spans, options)
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
-        return not any(self.writes.irange(start, end, inclusive=(True, False)))
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+        return self.kv.version_in_use >= since and not any(
+            self.writes.irange(start, end, inclusive=(True, False))
+        )
 
     def put(self, key: bytes, value: bytes) -> None:
         self._write(key, value)

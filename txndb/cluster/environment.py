@@ -89,6 +89,8 @@ class Environment(Protocol):
     """Runs the engine's syncs and checkpoints."""
     log_disk: Disk
     rand: Rand
+    page_cache_bytes: int
+    """The size of the cache of scanned pages. It is known once the engine is open."""
 
     def open_engine(self) -> Engine:
         """Open (creating if missing) the node's engine."""

@@ -7,7 +7,7 @@ Invariants:
 1. A page holds the rows of all keys in [start, end) that are visible at its `newest`, the highest timestamp of their
    versions, and at any later one.
 2. Pages of a range do not overlap.
-3. A node's pages take at most `PAGE_CACHE_BYTES_MAX`, and the least recently used is evicted first.
+3. A node's pages and their decoded columns take at most `PageLru.bytes_max`. The least recently used is evicted first.
 
 The cache is in memory only, per replica. Historical reads do not use it.
 """
@@ -19,8 +19,9 @@ from collections import OrderedDict
 
 import msgspec
 
+from txndb.encoding.columns import DecodedColumns
 from txndb.ids import Timestamp
-from txndb.limits import PAGE_CACHE_BYTES_MAX
+from txndb.limits import PAGE_CACHE_BYTES_MIN
 
 
 class Page(msgspec.Struct, eq=False):
@@ -32,17 +33,20 @@ class Page(msgspec.Struct, eq=False):
     rows: bytes
     home: PageCache
     lru: PageLru
+    decoded: DecodedColumns = msgspec.field(default_factory=DecodedColumns)
+    decoded_bytes: int = 0
+    """The size of `decoded` as the LRU has counted it."""
 
     @property
     def size(self) -> int:
         """The approximate size of the page in bytes."""
-        return len(self.rows) + 2 * len(self.start) + 400
+        return len(self.rows) + 2 * len(self.start) + 600 + self.decoded_bytes
 
 
 class PageLru:
     """The pages of all ranges of a node, the least recently used first."""
 
-    def __init__(self, bytes_max: int = PAGE_CACHE_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = PAGE_CACHE_BYTES_MIN) -> None:
         self.bytes_max = bytes_max
         self.bytes = 0
         self.pages: OrderedDict[Page, None] = OrderedDict()
@@ -56,8 +60,14 @@ class PageLru:
             oldest.home.remove(oldest)
 
     def use(self, page: Page) -> None:
-        """Mark a page as the most recently used."""
+        """Mark a page as the most recently used. Its newly decoded columns stay only if there is room, because reading
+        an evicted page again costs more than decoding it."""
         self.pages.move_to_end(page)
+        if grown := page.decoded.bytes - page.decoded_bytes:
+            if self.bytes + grown > self.bytes_max:
+                page.decoded, grown = DecodedColumns(), -page.decoded_bytes
+            page.decoded_bytes += grown
+            self.bytes += grown
 
     def remove(self, page: Page) -> None:
         """Remove a page that is invalid or evicted."""
@@ -83,16 +93,17 @@ class PageCache:
         place = bisect_right(self.starts, start)
         return min(self.starts[place], end) if place < len(self.starts) else end
 
-    def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, lru: PageLru) -> None:
+    def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, lru: PageLru) -> Page | None:
         """Cache the rows that a scan found in [start, end), where no newer version exists."""
         place = bisect_left(self.starts, start)
         if place < len(self.starts) and self.starts[place] < end:
-            return
+            return None
         if place and self._pages[self.starts[place - 1]].end > start:
-            return
+            return None
         page = self._pages[start] = Page(start, end, newest, rows, self, lru)
         self.starts.insert(place, start)
         lru.add(page)
+        return self._pages.get(start)
 
     def remove(self, page: Page) -> None:
         del self.starts[bisect_left(self.starts, page.start)]

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from txndb.clock import Clock
+from txndb.encoding.columns import DecodedColumns
 from txndb.ids import Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
 from txndb.ranges import api
@@ -144,7 +145,6 @@ class ReplicaReader:
         while True:
             page = cache.at(start, end, at) if quick else None
             if page is not None:
-                self._lru.use(page)
                 rows, reached = page.rows, page.end
                 newest = max(newest, page.newest)
             else:
@@ -154,10 +154,14 @@ class ReplicaReader:
                 if (
                     quick and reached < end and at >= state.max_applied_ts
                 ):  # short spans would fill the cache with small pages
-                    cache.keep(start, reached, Timestamp(found.newest), rows, self._lru)
+                    page = cache.keep(start, reached, Timestamp(found.newest), rows, self._lru)
             examined += PAGE_ROWS_MAX
             start = reached
-            size = take(rows)
+            try:
+                size = take(rows, DecodedColumns() if page is None else page.decoded)
+            finally:
+                if page is not None:
+                    self._lru.use(page)
             if start >= end:
                 return mvcc.ScanPage([(b"", answer())], newest, None, examined)
             if size >= SCAN_PAGE_BYTES_MAX or examined >= SCAN_EXAMINED_MAX or monotonic_us() >= over_us:

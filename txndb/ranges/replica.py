@@ -21,6 +21,7 @@ from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META
 from txndb.errors import DiskFullError, InternalError
 from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
@@ -75,7 +76,7 @@ class NodeResources:
 
     __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pages")
 
-    def __init__(self) -> None:
+    def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
         self.for_proposals = True
         """Whether the disk has room for proposals."""
         self.for_entries = True
@@ -83,7 +84,7 @@ class NodeResources:
         a node that filled its last byte could not restart."""
         self.full_peers: set[NodeId] = set()
         """The other members without room for data, by their last answers."""
-        self.pages = PageLru()
+        self.pages = PageLru(page_cache_bytes)
         """The memory for cached pages of rows."""
         self.absent: set[NodeId] = set()
         """The unreachable members. No range stays awake for them."""

@@ -19,6 +19,7 @@ from typing import Any, Final
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
+from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
@@ -96,6 +97,7 @@ class RealEnvironment:
         cache_bytes: int | None = None,
     ) -> None:
         self._cache_bytes = cache_bytes
+        self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self._workers: tuple[ThreadIo | InlineIo, ...] = (
             (InlineIo(), InlineIo()) if data is None else (ThreadIo("txndb-log"), ThreadIo("txndb-engine"))
         )
@@ -121,9 +123,9 @@ class RealEnvironment:
         from txndb.server.cachesize import default_cache_bytes
         from txndb.storage.rocks import RocksEngine
 
-        return RocksEngine(
-            str(self._data.engine_path), self.fatal, self._cache_bytes or default_cache_bytes()
-        )
+        cache_bytes = self._cache_bytes or default_cache_bytes()
+        self.page_cache_bytes = max(PAGE_CACHE_BYTES_MIN, cache_bytes // 2)
+        return RocksEngine(str(self._data.engine_path), self.fatal, cache_bytes)
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file. The worker for such files starts with the first one."""

@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.keys import DATA, TIMESTAMP_MAX, data_key, data_span
 from txndb.encoding.rows import join_rows
 from txndb.errors import CorruptionError
@@ -48,9 +49,9 @@ PAGE_ROWS_MAX: Final = 256
 
 Predicate = Callable[[bytes, bytes], bool]
 
-Take = Callable[[bytes], int]
-"""Consumes the values of visible rows in key order, joined into one array (`txndb.encoding.rows.join_rows`). Returns an
-upper bound on the size of the result so far."""
+Take = Callable[[bytes, DecodedColumns], int]
+"""Consumes the values of visible rows in key order, joined into one array (`txndb.encoding.rows.join_rows`), with
+what was decoded of them before. Returns an upper bound on the size of the result so far."""
 
 
 class ScanReducer(msgspec.Struct, frozen=True):

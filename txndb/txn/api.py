@@ -18,6 +18,7 @@ from txndb.ids import Timestamp
 from txndb.limits import NodeLimits
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
+from txndb.versions import Since
 
 KeyValue = tuple[bytes, bytes]
 Span = tuple[bytes, bytes]
@@ -95,9 +96,9 @@ class ReadView(Protocol):
         """Like a `scan` of each span in turn, with few requests. The limit applies to each span. A transaction may lock
         spans before their pairs are consumed."""
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """Whether a program that reduces rows may run over [start, end). All members must know such programs, and the
-        transaction's buffered writes, which no leaseholder knows, must lie elsewhere."""
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+        """Whether a program that reduces rows may run over [start, end). All members must know cluster version `since`,
+        and the transaction's buffered writes, which no leaseholder knows, must lie elsewhere."""
 
 
 class Snapshot(ReadView, Protocol):

@@ -75,9 +75,9 @@ class Reads:
         self._gateway = gateway
         self._sender = gateway.sender
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Whether a program that reduces rows may run over this span."""
-        return self._gateway.version_in_use >= Since.PUSHDOWN
+        return self._gateway.version_in_use >= since
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
         """Whether buffered writes must be overlaid on the span."""
@@ -857,9 +857,9 @@ class Transaction(Reads):
             if not await optimistic_scan.is_unchanged(self._sender, self.attempt, page, at):
                 raise self.dead("another transaction wrote a row that it would have chosen", page.start)
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Allow pushdown only without buffered writes in the span, because those must be overlaid on rows."""
-        return super().can_push_down(start, end) and not self.buffered(start, end)
+        return super().can_push_down(start, end, since) and not self.buffered(start, end)
 
     def buffered(self, low: bytes, high: bytes) -> list[bytes]:
         """The buffered keys in [low, high), ascending."""
@@ -1057,8 +1057,8 @@ class UnlockedRead(SnapshotReads):
             self._at = max(super().fix(), self._txn.newest)
         return self._at
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
-        return self._txn.can_push_down(start, end)
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+        return self._txn.can_push_down(start, end, since)
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
         return self._txn.has_writes_in(start, end)

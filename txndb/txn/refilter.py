@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from itertools import islice
 
+from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import join_rows
 from txndb.errors import TxndbError
 from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
@@ -31,7 +32,7 @@ async def refiltered(
             pairs = page[first : first + PAGE_ROWS_MAX]
             if isinstance(program, ScanReducer):
                 take, answer = program.start()
-                take(join_rows([value for _, value in pairs]))
+                take(join_rows([value for _, value in pairs]), DecodedColumns())
                 yield [(b"", answer())]
             elif kept := list(islice((pair for pair in pairs if program(pair[1])), left)):
                 yield kept

@@ -31,6 +31,11 @@ QUERIES = (
     "SELECT a, n, late FROM t WHERE b % 2 = 0",
     "SELECT a, f FROM t WHERE round(f) > 3",
     "SELECT g, b FROM t WHERE g = 3",
+    "SELECT n, note FROM t WHERE CASE WHEN b > 3 THEN n > 99 ELSE coalesce(late, 0) = 7 END AND round(f) > 1",
+    "SELECT upper(note), sum(CASE WHEN b > 3 THEN n ELSE 0 END) FROM t WHERE length(note) > 6 GROUP BY 1",
+    "SELECT a FROM t WHERE a < 0 AND b = 1 / length('')",
+    "SELECT count(*) FROM t WHERE a % 2 = 5 AND b = 1 / length('')",
+    "SELECT a, b = ANY ('{1,NULL}'), b = ANY ('{}'), b = ANY ('{2}') FROM t",
     "SELECT sum(a / (a - 100000)) FROM t WHERE a <> 100000",
 )
 
@@ -59,8 +64,9 @@ def test_pushed_down_scans_give_what_single_rows_give(monkeypatch: pytest.Monkey
     async def run() -> None:
         session = await _session()
         digested = [await _rows(session, sql) for sql in QUERIES]
-        monkeypatch.setattr(FakeSnapshot, "can_push_down", lambda *_: False)
-        assert digested == [await _rows(session, sql) for sql in QUERIES]
+        for version in (5, 1):
+            monkeypatch.setattr(FakeSnapshot, "can_push_down", lambda *args, v=version: args[3] <= v)
+            assert digested == [await _rows(session, sql) for sql in QUERIES]
 
     run_async(run())
 

@@ -218,7 +218,7 @@ class Store:
         self._ending: dict[RangeId, list[RangeDescriptor]] = {}
         """Replicas that are being destroyed, with the keys they still claim."""
         self._closed = False
-        self._room = NodeResources()
+        self._room = NodeResources(env.page_cache_bytes)
         """The state of the disk at the last `check_disk`."""
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""

@@ -26,7 +26,7 @@ from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
-from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
+from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
@@ -197,6 +197,7 @@ class SimEnvironment:
         self.log_io: IoExecutor = self.workers[0]
         self.engine_io: IoExecutor = self.workers[1]
         self.log_disk: Disk = host.disk
+        self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self.rand: Rand = SimRand(derive(shared.seed, "node", host.machine, boot))
         self.clock_error_bound_us = shared.clock.error_bound_us
 

@@ -37,14 +37,13 @@ from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.merge_join import MergeJoin
 from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
-from txndb.sql.executor.operators.scan import SpanScan, VirtualScan
+from txndb.sql.executor.operators.scan import VirtualScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_reader
 from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
-from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import table_codec
 from txndb.sql.optimizer.partition_pruning import Pruning
@@ -108,7 +107,7 @@ class Builder:
 
     def _scan(self, node: ph.IndexScan) -> ops.Operator:
         locking = self._row_locking(node)
-        scan = ScanBuilder(table_codec(self.catalog, node.table), node, self.gen).build()
+        scan = ScanBuilder(table_codec(self.catalog, node.table), node, self.param_count).build()
         return scan if locking is None else LockingScan(scan, locking)
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
@@ -225,34 +224,18 @@ class Builder:
         ):
             exprs, projected = _over_projection(node)
             below, node = _projection(below, self.gen(node.input), exprs), projected
-        return aggregate_operator(
-            partial(self.gen, node.input),
-            node,
-            below,
-            self.group_keys(node.input, node.keys) if node.keys else None,
-        )
+        made = aggregate_operator(partial(self.gen, node.input), node, below)
+        if isinstance(below, HashJoin):
+            below.unread = made.only_counts
+        return made
 
     def _aggregate(self, node: ph.HashAggregate) -> ops.Operator:
-        below = self.build(node.input)
-        if isinstance(below, HashJoin) and not node.keys:
-            below.unread = all(a.name == "count" and not a.args and a.filter is None for a in node.aggregates)
-        whole = self._hash_aggregate(node, below)
-        scan = node.input
-        if (
-            isinstance(scan, ph.IndexScan)
-            and isinstance(below, SpanScan)
-            and below.pages is not None
-            and below.table is None
-            and below.limit is None
-            and not below.filters_here
-            and can_aggregate_partially(node.keys, node.aggregates)
-        ):
-            groups = Groups(node.keys, node.aggregates)
-            table = table_codec(self.catalog, scan.table)
-            program = make_program(table, below.bounds.index, scan.layout, scan.filters, self.gen(), groups)
-            if program is not None:
+        whole, scan = self._hash_aggregate(node, self.build(node.input)), node.input
+        if isinstance(scan, ph.IndexScan) and can_aggregate_partially(node.keys, node.aggregates):
+            scans = ScanBuilder(table_codec(self.catalog, scan.table), scan, self.param_count)
+            if (pushed := scans.grouped(Groups(node.keys, node.aggregates))) is not None:
                 specs = [(a.spec, state_reader(a)) for a in node.aggregates]
-                return FinalAggregate(whole, below, program, len(node.keys), specs)
+                return FinalAggregate(whole, *pushed, len(node.keys), specs)
         return whole
 
     def _apply(self, node: ph.ApplyRows) -> ops.Operator:
@@ -357,7 +340,7 @@ class Builder:
         inner = node.inner
         if inner.used is not None:
             inner = msgspec.structs.replace(inner, used=inner.used.union(*map(columns_of, node.conditions)))
-        scans = ScanBuilder(table_codec(self.catalog, inner.table), inner, self.gen)
+        scans = ScanBuilder(table_codec(self.catalog, inner.table), inner, self.param_count)
         return LookupJoin(
             self._input(node.left, node.conditions),
             scans.span_scan(node.left, limited=node.kind in ("SEMI", "ANTI")),

@@ -3,33 +3,62 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.encoding.rows import narrow_decoder, pays_to_skip
+from txndb.encoding.columns import columns_decoder
+from txndb.encoding.rows import is_plain, narrow_decoder, pays_to_skip
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Codegen, batch_filter, row_tuple
 from txndb.sql.executor.operators.base import Operator
 from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
-from txndb.sql.executor.operators.scan import Fetcher, PageDecoder, PointScan, SpanScan
+from txndb.sql.executor.operators.scan import ColumnScan, Fetcher, PageDecoder, PointScan, SpanScan
+from txndb.sql.executor.pushdown import Columns, Groups
 from txndb.sql.executor.pushdown import Rows as AllRows
-from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.scan_spec import Program, can_express, make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Expr, columns_of
 from txndb.txn.api import Lock
 
+COLUMNS_MAX: Final = 32
+"""A scan that reads more columns gets whole rows."""
+
 
 class ScanBuilder:
-    """Builds the operator of one `IndexScan`. `gen` returns a code generator for the rows of a node."""
+    """Builds the operator of one `IndexScan`."""
 
-    def __init__(
-        self, table: TableCodec, node: ph.IndexScan, gen: Callable[[ph.Physical | None], Codegen]
-    ) -> None:
-        self.table, self.node, self.gen = table, node, gen
+    def __init__(self, table: TableCodec, node: ph.IndexScan, param_count: int) -> None:
+        self.table, self.node, self.param_count = table, node, param_count
         self.index = table.index_codec(node.index.id)
+        self.fetches = not (node.covering or self.index.primary)
+
+    def gen(self, rows: ph.Physical | None) -> Codegen:
+        """Return a code generator for the rows of a node."""
+        return (
+            Codegen({}, self.param_count)
+            if rows is None
+            else Codegen(rows.layout, self.param_count, rows.nonnull)
+        )
+
+    @property
+    def reads_all(self) -> bool:
+        """Whether all entries within the bounds are read in index order, and none is locked but by its span."""
+        node = self.node
+        is_plain_scan = node.search is None and node.combination is None and not node.point
+        return is_plain_scan and not (node.reverse or node.limit or node.lock or node.wait_policy)
+
+    def grouped(self, groups: Groups) -> tuple[BoundsCode, Program] | None:
+        """Return the bounds and the program that aggregate the rows at the leaseholders, if that is possible."""
+        node = self.node
+        if not self.reads_all or self.fetches:
+            return None
+        program = make_program(self.table, self.index, node.layout, node.filters, self.gen(None), groups)
+        return None if program is None else (BoundsCode(self.index, node.bounds, self.gen(None)), program)
 
     def build(self) -> Operator:
         """Build a scan that is not the inner side of a lookup join."""
@@ -45,12 +74,42 @@ class ScanBuilder:
         if node.point and self.index.primary and all(part.kind == "equal" for part in node.bounds.prefix):
             bounds = BoundsCode(self.index, node.bounds, self.gen(None))
             return PointScan(bounds, table.decode, self._filter(node, node.filters), node.lock)
-        return self.span_scan()
+        return (self._column_scan() if self.reads_all and not node.stops_early else None) or self.span_scan()
+
+    def _column_scan(self) -> ColumnScan | None:
+        table, node, index = self.table, self.node, self.index
+        entries, early, late = self._split_filters() if self.fetches else (node, node.filters, ())
+        pushed, rest = _split(early, lambda one: can_express(one, entries.layout))
+        if self.fetches:
+            slots = set(index.pk_slots)
+        else:
+            slots = {slot for column, slot in node.layout.items() if node.used is None or column in node.used}
+        slots.update(entries.layout[column] for one in rest for column in columns_of(one))
+        kinds, wanted = self._kinds(index), tuple(sorted(slots))
+        if not all(is_plain(kinds[slot]) for slot in slots) or len(slots) > COLUMNS_MAX:
+            return None
+        if len(slots) == len(entries.layout) and not pushed and not self.fetches:
+            return None  # the stored rows can be sent as they are
+        program = make_program(table, index, entries.layout, pushed, self.gen(None), Columns(wanted))
+        if program is None:
+            return None
+        return ColumnScan(
+            BoundsCode(index, node.bounds, self.gen(None)),
+            program,
+            columns_decoder(kinds, wanted),
+            self._filter(entries, rest),
+            self._fetcher(late) if self.fetches else None,
+            table.primary_keys(index),
+            cache(self.span_scan),
+        )
+
+    def _kinds(self, index: IndexCodec) -> tuple[str, ...]:
+        return self.table.kinds if index.primary else tuple(self.table.kinds[p] for p in index.stored)
 
     def span_scan(self, outer: ph.Physical | None = None, *, limited: bool = False) -> SpanScan:
         """Build a scan whose bounds may read the rows of `outer`. With `limited`, a few rows of each span suffice."""
         table, node, index = self.table, self.node, self.index
-        fetches = not (node.covering or index.primary)
+        fetches = self.fetches
         entries, early, late = self._split_filters() if fetches else (node, node.filters, ())
         lock = Lock.NONE if fetches else node.lock
         program = pages = None
@@ -74,15 +133,10 @@ class ScanBuilder:
         )
 
     def _split_filters(self) -> tuple[ph.Physical, Sequence[Expr], Sequence[Expr]]:
-        """Return the layout of index entries, the filters that run on them, and those that need the fetched row. Only a
-        leakproof filter may overtake another."""
+        """Return the layout of index entries, the filters that run on them, and those that need the fetched row."""
         slots = {position: slot for slot, position in enumerate(self.index.stored)}
         layout = {column: slots[at] for column, at in self.node.layout.items() if at in slots}
-        early: list[Expr] = []
-        late: list[Expr] = []
-        for one in self.node.filters:
-            is_early = columns_of(one).keys() <= layout.keys() and (not late or is_leakproof(one))
-            (early if is_early else late).append(one)
+        early, late = _split(self.node.filters, lambda one: columns_of(one).keys() <= layout.keys())
         return ph.Physical(layout=layout, width=len(slots), nonnull=self.node.nonnull), early, late
 
     def _filter(self, rows: ph.Physical, filters: Sequence[Expr]) -> Batch | None:
@@ -97,14 +151,14 @@ class ScanBuilder:
         if node.used is not None and not node.lock:
             read = node.used.union(*map(columns_of, node.filters))
             slots = frozenset(node.layout[column] for column in read if column in node.layout)
-            kinds = table.kinds if index.primary else tuple(table.kinds[p] for p in index.stored)
+            kinds = self._kinds(index)
             if len(slots) < len(node.layout) and pays_to_skip(kinds, slots):
                 return narrow_decoder(kinds, table.missing if index.primary else (), slots)
         return table.decode_page if index.primary else index.decode_page
 
     def _whole(self) -> Operator:
         node = replace(self.node, search=None, combination=None)
-        return ScanBuilder(self.table, node, self.gen).build()
+        return ScanBuilder(self.table, node, self.param_count).build()
 
     def _member(self, node: ph.IndexCombination) -> Combination:
         members = [
@@ -117,4 +171,13 @@ class ScanBuilder:
         node = ph.IndexScan(
             layout={}, width=0, table=self.node.table, index=member.index, alias="", bounds=member.bounds
         )
-        return ScanBuilder(self.table, node, self.gen).span_scan()
+        return ScanBuilder(self.table, node, self.param_count).span_scan()
+
+
+def _split(filters: Sequence[Expr], can_run_early: Callable[[Expr], bool]) -> tuple[list[Expr], list[Expr]]:
+    """Divide filters into early and late ones. Only a leakproof filter may overtake another."""
+    early: list[Expr] = []
+    late: list[Expr] = []
+    for one in filters:
+        (early if can_run_early(one) and (not late or is_leakproof(one)) else late).append(one)
+    return early, late

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, TypeVar
@@ -26,6 +27,7 @@ import msgspec
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
+from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.functions import source_namespace
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
@@ -55,7 +57,20 @@ from txndb.sql.plan.expr import (
     Subscript,
     walk,
 )
-from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, INT2, INT4, INT8, INTEGER_OIDS, NUMERIC, RECORD
+from txndb.sql.types.core import (
+    BOOL,
+    DATE,
+    FLOAT4,
+    FLOAT8,
+    INT2,
+    INT4,
+    INT8,
+    INTEGER_OIDS,
+    NUMERIC,
+    RECORD,
+    TEXT,
+    UUID,
+)
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
 
@@ -73,6 +88,8 @@ FUNCTION_DEPTH: Final = 24
 SMALL_NODES: Final = 12
 LIST_ITEMS_MAX: Final = 64
 """Longer lists of operands, values or CASE arms are regrouped."""
+_PLAIN_OIDS: Final = (TEXT.oid, UUID.oid, DATE.oid)
+"""Some types whose values Python compares as SQL does."""
 _SIMPLE = re.compile(r"\w+(\[\d+\])?\Z")
 
 
@@ -83,8 +100,10 @@ class Codegen:
         self, layout: Mapping[int, int], param_count: int, nonnull: frozenset[int] = frozenset()
     ) -> None:
         self.layout = layout
-        self.cell = "r[{}]"
-        """How a slot of a row `r` is read."""
+        self.by_column = False
+        """Whether each slot of a row is a local variable `c0`, `c1` …, instead of an element of `r`."""
+        self.row_names: dict[str, int] = {}
+        """The variables of the row that the source reads, each with a slot that it holds."""
         self.param_count = param_count
         self.nonnull = nonnull
         self.namespace: dict[str, Any] = dict(source_namespace())
@@ -99,10 +118,12 @@ class Codegen:
         self._guards = 0
         self.may_yield = True
         """Whether the code may pause at yield points. Code that runs at a leaseholder may not."""
+        self.repeats = bool(layout)
+        """Whether the source runs for many rows, so that it pays to compute invariant calls only once."""
         self._nodes = 0
         self._depth = 0
         self._free: set[str] = set()
-        """The row and the operands that the source reads, which a function of its own must be given."""
+        """The operands that the source reads, which a function of its own must be given."""
 
     # --- names
 
@@ -154,8 +175,8 @@ class Codegen:
                 slot = self.layout.get(expr.id)
                 if slot is None:
                     raise InternalError(f"column {expr.name} ({expr.id}) is not in the input")
-                self._free.add("r")
-                return self.cell.format(slot)
+                self.row_names[f"c{slot}" if self.by_column else "r"] = slot
+                return f"c{slot}" if self.by_column else f"r[{slot}]"
         if self._is_full(expr):
             return self._separately(Codegen.value, expr)
         self._depth += 1
@@ -172,14 +193,15 @@ class Codegen:
     def _separately(self, make: Callable[[Codegen, Expr], str], expr: Expr) -> str:
         """Compile the expression as a function of its own, and return the source of a call to it."""
         part = Codegen(self.layout, self.param_count, self.nonnull)
-        part.cell, part.may_yield, part._guards = self.cell, self.may_yield, self._guards
+        part.by_column, part.may_yield, part._guards = self.by_column, self.may_yield, self._guards
         part._operands, part._temps = self._operands[-1:], self._temps
         source = make(part, expr)
         if self.may_yield:
             source = f"{part.bind(yield_point, 'f')}({1 + part._nodes // 32}) or {source}"
-        free = [name for name in ("r", *self._operands[-1:]) if name in part._free]
+        free = [name for name in self._operands[-1:] if name in part._free]
         self._free.update(free)
-        name, arguments = self.temp(), ", ".join(free)
+        self.row_names |= part.row_names
+        name, arguments = self.temp(), ", ".join([*part.row_names, *free])
         self.preamble.append(
             f"{name} = {self.bind(part.function('p, ctx', f'lambda {arguments}: {source}'))}(p, ctx)"
         )
@@ -218,10 +240,21 @@ class Codegen:
     def _later(self, make: Callable[[Expr], str], exprs: Sequence[Expr]) -> list[str]:
         """Return the sources of expressions of which only the first is sure to be evaluated."""
         made = [make(exprs[0])]
-        self._guards += 1
-        made += [make(e) for e in exprs[1:]]
-        self._guards -= 1
-        return made
+        with self.guarded():
+            return made + [make(e) for e in exprs[1:]]
+
+    @contextmanager
+    def guarded(self, applies: bool = True) -> Iterator[None]:
+        """A context for source that may not be reached, so that nothing of it that can fail is computed beforehand."""
+        self._guards += applies
+        yield
+        self._guards -= applies
+
+    def _once(self, source: str) -> str:
+        """Return source that computes a value for the first row that needs it, and reuses it for the others."""
+        name = self.temp()
+        self.preamble.append(f"{name} = []")
+        return f"({name}[0] if {name} else {name}.append({source}) or {name}[0])"
 
     def _call(self, expr: Call) -> str:
         if self._hoistable(expr):
@@ -236,6 +269,11 @@ class Codegen:
             alike.append((expr, name))
             self.preamble.append(f"{name} = {source}")
             return name
+        if self.repeats and is_invariant(expr):
+            self.repeats = False
+            source = self._plain_call(expr)
+            self.repeats = True
+            return self._once(source)
         return self._plain_call(expr)
 
     def _plain_call(self, expr: Call) -> str:
@@ -395,6 +433,17 @@ class Codegen:
         return f"{self.bind(_extreme, 'f')}(({items}), {expr.greatest!r}, {self.bind(expr.less, 'f')})"
 
     def _quantified(self, expr: Quantified) -> str:
+        left = expr.left.type
+        alike = left.oid == expr.array.type.element or {left.oid, expr.array.type.element} <= {*INTEGER_OIDS}
+        if (
+            expr.name == "="
+            and not expr.all
+            and alike
+            and (left.oid in INTEGER_OIDS or left.oid in _PLAIN_OIDS)
+        ):
+            if self.repeats and is_invariant(expr.array):
+                value = self.value(expr.left)
+                return f"{self._once(f'{self.bind(_member_test)}({self.value(expr.array)})')}({value})"
         return (
             f"{self.bind(_quantified, 'f')}({self.value(expr.left)}, {self.value(expr.array)}, "
             f"{self.bind(expr.compare, 'f')}, {expr.all!r})"
@@ -487,6 +536,22 @@ def cannot_fail(cast: Call) -> bool:
     ):
         return False
     return target.kind in ("decimal", "float") or target.length >= source.length
+
+
+def is_invariant(expr: Expr) -> bool:
+    """Whether a small expression has the same value for all rows, and computing it has no effect but an error."""
+    nodes = list(islice(walk(expr), SMALL_NODES + 1)) if not isinstance(expr, Col) else [expr]
+    return len(nodes) <= SMALL_NODES and all(
+        isinstance(node, Const | Param) or (isinstance(node, Call) and _is_pure(node)) for node in nodes
+    )
+
+
+def _is_pure(call: Call) -> bool:
+    if call.needs == "session":  # only the time zone or the styles are read
+        return (
+            (call.operator or call.cast) and call.volatility != "v" and not isinstance(call.fn, RoutineCall)
+        )
+    return call.volatility != "v"
 
 
 def _of_outer(expr: Expr) -> bool:
@@ -607,6 +672,15 @@ def _quantified(left: Any, array: Any, compare: Callable[[Any, Any], Any], every
         elif bool(result) is not every:
             return not every
     return None if unknown else every
+
+
+def _member_test(array: list[Any] | None) -> Callable[[Any], bool | None]:
+    """Return `= ANY (array)` as a lookup in a set."""
+    members = set(elements(array or []))
+    absent = None if array is None or None in members else False
+    if not members:
+        return lambda _: absent
+    return lambda value: None if value is None else value in members or absent
 
 
 def _subscript(base: Any, index: int | None, origin: int) -> Any:

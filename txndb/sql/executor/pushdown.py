@@ -1,7 +1,7 @@
-"""Pushdown: a leaseholder returns whole pages of rows, or groups with partial aggregates, instead of single rows.
+"""Pushdown: a leaseholder returns pages of rows or columns, or groups with partial aggregates, instead of single rows.
 
-The values of many rows are joined into one array and decoded by one call, which builds only the columns that are used.
-One generated function for each page does the rest. So a row costs little more than the engine's step to it.
+The values of many rows are joined into one array, of which only the columns that are used are decoded
+(`txndb.encoding.columns`). One generated function for each page does the rest.
 
 Invariants:
 1. Combining the groups of pages in key order gives the same result as aggregating the rows. So only aggregates that do
@@ -11,21 +11,24 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
+from itertools import compress
 from typing import Any, Final
 
 import msgspec
 
+from txndb.encoding.columns import ColumnSpec, DecodedColumns, column_reader
 from txndb.encoding.generated import define
-from txndb.encoding.rows import count_rows, join_pages, join_rows, part_decoder, rows_apart
+from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
 from txndb.sql import types
+from txndb.sql.executor.accumulate import initial_source, step_lines
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.functions import resolve_aggregate
-from txndb.sql.plan.expr import Aggregate, Call, Expr, columns_of, walk
+from txndb.sql.plan.expr import Aggregate, Call, Expr, walk
 from txndb.sql.types import group_key
 from txndb.sql.types.core import SqlType
-from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
+from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer, Take
 
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
 _decode = msgspec.msgpack.Decoder().decode
@@ -45,6 +48,16 @@ class Rows(msgspec.Struct, frozen=True):
     def write(self, write: Write) -> list[Any]:
         """Serialize this request for a program."""
         return ["rows"]
+
+
+class Columns(msgspec.Struct, frozen=True):
+    """Asks the leaseholder for some columns of the rows. Since cluster version 6."""
+
+    slots: tuple[int, ...]
+
+    def write(self, write: Write) -> list[Any]:
+        """Serialize this request for a program."""
+        return ["columns", self.slots]
 
 
 class Groups(msgspec.Struct, frozen=True):
@@ -118,41 +131,67 @@ def compile_reducer(
     if form == "rows" and not conditions:
         return lambda p: ScanReducer(_all_rows)
     keys = [read(key) for key in rest[0]] if form == "groups" else []
-    calls = [(name, [read(arg) for arg in args]) for name, *args in rest[1]] if form == "groups" else []
-    exprs = [*conditions, *keys, *(arg for _, args in calls for arg in args)]
-    wanted = {slot for e in exprs for slot in columns_of(e)}
-    gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
-    gen.cell, gen.may_yield = "r.c{}", False
-    if form == "rows":
-        lines = _rows_lines(gen, conditions)
-    elif keys:
-        lines = _groups_lines(gen, conditions, keys, calls)
+    calls = [_aggregate(name, list(map(read, args))) for name, *args in rest[1]] if form == "groups" else []
+    source = _Source(kinds, missing)
+    if form == "groups":
+        lines = _groups_lines(source, conditions, keys, calls)
     else:
-        lines = _total_lines(gen, conditions, calls, bool(wanted or conditions or any(a for _, a in calls)))
-    gen.namespace |= {
-        "join_rows": join_rows,
-        "join_pages": join_pages,
-        "rows_apart": rows_apart,
-        "count_rows": count_rows,
-        "parts": part_decoder(kinds, missing, wanted),
-        "encode": _encode,
-        "sendable": _sendable,
-        "ctx": types.DEFAULT_CONTEXT,
-    }
-    source = ["def make(p):", *gen.preamble, "def start():", *lines, "return take, answer", "return start"]
+        lines = (
+            _rows_lines(source, conditions) if form == "rows" else _columns_lines(source, conditions, *rest)
+        )
+    gen = source.gen
+    gen.namespace |= {one.__name__: one for one in (join_rows, join_pages, count_rows, compress, _sendable)}
+    gen.namespace |= {"rows_apart": rows_apart, "encode": _encode, "ctx": types.DEFAULT_CONTEXT}
+    text = ["def make(p):", *gen.preamble, "def start():", *lines, "return take, answer", "return start"]
     depths = [0, *(1 for _ in gen.preamble), 1, *(2 for _ in lines), 2, 1]
-    text = "\n".join("    " * depth + line for depth, line in zip(depths, source, strict=True))
-    made = define(text, gen.namespace, "make")
-    slow = any(isinstance(part, Call) and part.name in _SLOW for e in exprs for part in walk(e))
+    indented = "\n".join("    " * depth + line for depth, line in zip(depths, text, strict=True))
+    made = define(indented, gen.namespace, "make")
+    slow = any(
+        isinstance(part, Call) and part.name in _SLOW
+        for e in (*conditions, *keys, *calls)
+        for part in walk(e)
+    )
     rows_max = SLOW_ROWS_MAX if slow else PAGE_ROWS_MAX
     return lambda p: ScanReducer(made(p), rows_max)
 
 
-def _all_rows() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
+def _aggregate(name: str, args: list[Expr]) -> Aggregate:
+    spec = resolve_aggregate(name, [arg.type for arg in args])
+    return Aggregate(spec.result, name, tuple(args), spec)
+
+
+class _Source:
+    """Generates code over the columns of `page`."""
+
+    def __init__(self, kinds: Sequence[str], missing: Sequence[Any]) -> None:
+        self.kinds, self._missing = kinds, [*missing, *[None] * len(kinds)]
+        self.gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
+        self.gen.by_column, self.gen.may_yield = True, False
+
+    def columns(self, slots: Iterable[int], *, as_stored: bool = False) -> str:
+        """Return the source of a list of columns."""
+        kinds = ["str" if as_stored and kind == "decimal" else kind for kind in self.kinds]
+        specs = [ColumnSpec(slot, kinds[slot], self._missing[slot]) for slot in slots]
+        return f"{self.gen.bind(column_reader(specs))}(page, decoded)"
+
+    def loop(self) -> str:
+        """Return the head of a loop over the rows, which sets the variables that the source so far reads."""
+        names = self.gen.row_names
+        if not names:
+            return "for _ in range(count_rows(page))"
+        columns = self.columns(names.values())
+        return f"for {', '.join(names)} in {f'{columns}[0]' if len(names) == 1 else f'zip(*{columns})'}"
+
+    def mask(self, conditions: list[Expr]) -> str:
+        """Return the source of a list that is truthy for the rows that pass."""
+        return f"[{self.gen.condition(conditions)} {self.loop()}]"
+
+
+def _all_rows() -> tuple[Take, Callable[[], bytes]]:
     pages: list[bytes] = []
     size = 0
 
-    def take(page: bytes) -> int:
+    def take(page: bytes, _: DecodedColumns) -> int:
         nonlocal size
         pages.append(page)
         size += max(len(page), ROW_BYTES_MIN * count_rows(page))
@@ -161,96 +200,70 @@ def _all_rows() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
     return take, lambda: join_pages(pages)
 
 
-def _rows_lines(gen: Codegen, conditions: list[Expr]) -> list[str]:
+def _rows_lines(source: _Source, conditions: list[Expr]) -> list[str]:
     return [
         "pages = []",
         "size = 0",
-        "def take(page):",
+        "def take(page, decoded):",
         "    nonlocal size",
-        f"    found = join_rows([v for v, r in zip(rows_apart(page), parts(page)) if {gen.condition(conditions)}])",
-        "    pages.append(found)",
-        f"    size += max(len(found), {ROW_BYTES_MIN} * count_rows(found))",
+        f"    if any(mask := {source.mask(conditions)}):",
+        "        pages.append(found := join_rows(list(compress(rows_apart(page), mask))))",
+        f"        size += max(len(found), {ROW_BYTES_MIN} * count_rows(found))",
         "    return size",
         "def answer(): return join_pages(pages)",
     ]
 
 
-Calls = list[tuple[str, list[Expr]]]
-
-
-def _initial(gen: Codegen, calls: Calls) -> str:
-    """Return the source of the initial states of a group."""
-    parts = []
-    for name, args in calls:
-        state = resolve_aggregate(name, [a.type for a in args]).init()
-        parts.append(repr(state) if state is None or type(state) is int else f"{gen.bind(_copied(state))}()")
-    return f"[{', '.join(parts)}]"
-
-
-def _copied(state: Any) -> Callable[[], Any]:
-    return lambda: list(state)
-
-
-def _total_lines(gen: Codegen, conditions: list[Expr], calls: Calls, reads: bool) -> list[str]:
-    """Generate an aggregation without keys, which computes one aggregate at a time over all rows of a page."""
-    condition = f" if {gen.condition(conditions)}" if conditions else ""
-    lines = [f"s = {_initial(gen, calls)}", "def take(page):"]
-    if reads:
-        lines.append(f"    rows = [r for r in parts(page){condition}]")
-    count = "len(rows)" if reads else "count_rows(page)"
-    for at, (name, args) in enumerate(calls):
-        if not args:
-            lines.append(f"    s[{at}] += {count}")
-            continue
-        spec = resolve_aggregate(name, [a.type for a in args])
-        given = f"v{at}"
-        lines.append(f"    {given} = [x for r in rows if (x := {gen.value(args[0])}) is not None]")
-        whole = args[0].type.kind == "int"
-        if name == "count":
-            lines.append(f"    s[{at}] += len({given})")
-        elif name == "sum" and whole:
-            lines.append(f"    if {given}: s[{at}] = sum({given}, s[{at}] or 0)")
-        elif name == "avg" and whole:
-            lines.append(f"    s[{at}] = [s[{at}][0] + len({given}), sum({given}, s[{at}][1])]")
-        else:
-            lines.append(f"    for x in {given}: s[{at}] = {gen.bind(spec.step, 'step')}(s[{at}], x)")
-    lines += ["    return 0", "def answer(): return encode([sendable(s)])"]
-    return lines
-
-
-def _groups_lines(gen: Codegen, conditions: list[Expr], keys: list[Expr], calls: Calls) -> list[str]:
-    names = [gen.value(key) for key in keys]
-    key = names[0] if len(names) == 1 else f"({', '.join(names)})"
-    lines = ["groups = {}", "find = groups.get", "size = 0", "def take(page):", "    nonlocal size"]
-    lines.append("    for r in parts(page):")
+def _columns_lines(source: _Source, conditions: list[Expr], slots: list[int]) -> list[str]:
+    """A large page counts whole towards the size of the answer, because its wide values may be the ones that pass."""
+    lines = [f"made = [0{', []' * len(slots)}]", "size = 0", "def take(page, decoded):", "    nonlocal size"]
     if conditions:
-        lines.append(f"        if not ({gen.condition(conditions)}): continue")
-    lines += [
-        f"        s = find(k := {key})",
-        "        if s is None:",
-        f"            s = groups[k] = {_initial(gen, calls)}",
-    ]
-    for at, (name, args) in enumerate(calls):
-        if not args:
-            lines.append(f"        s[{at}] += 1")
-            continue
-        spec = resolve_aggregate(name, [a.type for a in args])
-        step = f"{gen.bind(spec.step, 'step')}(s[{at}], x)"
-        if name == "count":
-            step = f"s[{at}] + 1"
-        elif name == "sum" and args[0].type.kind == "int":
-            step = f"x + (s[{at}] or 0)"
-        lines.append(f"        if (x := {gen.value(args[0])}) is not None: s[{at}] = {step}")
-    long = any(e.type.kind in ("str", "bytes") for e in (*keys, *(arg for _, args in calls for arg in args)))
-    lines += [
-        f"    size += max(len(page), {ROW_BYTES_MIN} * count_rows(page))"
-        if long
-        else f"    size = len(groups) * {ROW_BYTES_MIN}",
-        "    return size",
-        "def answer():",
-        f"    return encode([[{'k' if len(names) == 1 else '*k'}, *sendable(s)] for k, s in groups.items()])",
-    ]
+        lines += [f"    mask = {source.mask(conditions)}", "    count = len(list(filter(None, mask)))"]
+        lines += ["    if not count: return size"]
+    else:
+        lines += ["    count = count_rows(page)"]
+    lines += ["    made[0] += count", f"    columns = {source.columns(slots, as_stored=True)}"]
+    for at in range(len(slots)):
+        lines.append(
+            f"    made[{at + 1}] += " + (f"compress(columns[{at}], mask)" if conditions else f"columns[{at}]")
+        )
+    lines += [f"    size += {ROW_BYTES_MIN} * count", f"    if len(page) > {ROW_BYTES_MIN * PAGE_ROWS_MAX}:"]
+    lines += ["        size += len(page)", "    return size", "def answer(): return encode(made)"]
     return lines
+
+
+def _groups_lines(
+    source: _Source, conditions: list[Expr], keys: list[Expr], calls: list[Aggregate]
+) -> list[str]:
+    gen = source.gen
+    initial = initial_source(gen, calls)
+    body = [f"if not ({gen.condition(conditions)}): continue"] if conditions else []
+    if keys:
+        body += [
+            f"s = find(k := ({', '.join(map(gen.value, keys))}))",
+            f"if s is None: s = groups[k] = {initial}",
+        ]
+    body += [line for at, call in enumerate(calls) for line in step_lines(gen, call, at)]
+    work = [f"{source.loop()}:", *(f"    {line}" for line in body or ["pass"])]
+    if not (keys or conditions or any(call.args for call in calls)):
+        work = [f"s[{at}] += count_rows(page)" for at in range(len(calls))]
+    if keys and any(
+        e.type.kind in ("str", "bytes") for e in (*keys, *(a for call in calls for a in call.args))
+    ):
+        work = ["before = len(groups)", *work]
+        keeps_strings = any(arg.type.kind in ("str", "bytes") for call in calls for arg in call.args)
+        work += [f"if {keeps_strings} or len(groups) > before: size += len(page)"]
+    return [
+        "groups = {}" if keys else f"groups = {{(): (s := {initial})}}",
+        "find = groups.get",
+        "size = 0",
+        "def take(page, decoded):",
+        "    nonlocal size",
+        *(f"    {line}" for line in work),
+        f"    return size + len(groups) * {ROW_BYTES_MIN}",
+        "def answer():",
+        f"    return encode([[{'k' if len(keys) == 1 else '*k'}, *_sendable(s)] for k, s in groups.items()])",
+    ]
 
 
 def read_groups(answer: bytes) -> list[list[Any]]:

@@ -17,6 +17,7 @@ from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch, Txn
+from txndb.versions import Since
 
 KeysOf = Callable[[Rows], list[bytes]]
 _STRONGEST_FIRST: Final = sorted(Lock, reverse=True)[:-1]
@@ -60,9 +61,9 @@ class StatementView:
                 self._want(pairs, options.lock)
             yield numbers, pairs
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Pushdown is possible in spans that the transaction has not written to."""
-        return self._unlocked.can_push_down(start, end)
+        return self._unlocked.can_push_down(start, end, since)
 
     def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
         if self._wanted is None:

@@ -4,12 +4,12 @@
 |---|---|
 | filter | the rows that pass |
 | rows | a page of them at once, as one array without keys (`txndb.encoding.rows.join_rows`) |
+| columns | their number, and a list for each column that the gateway reads |
 | groups | the groups found in a page, with the states of their aggregates (`pushdown`) |
 
 A program is msgspec-encoded: the row's kinds and missing-values, the conditions as nested arrays with columns by slot,
-what is answered unless it is a filter, and the parameters' values. Only immutable operators and casts that need no
-session are expressed; whatever else a scan has to check stays at the gateway (then there is no program at all, so that
-LIMIT stays right).
+what is answered unless it is a filter, and the parameters' values. Only immutable operators, casts and a few functions
+that need no session are expressed. The gateway computes what does not depend on the row, and sends it as a parameter.
 
 Invariants:
 1. A program is deterministic: equal bytes give equal answers on every node.
@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 import msgspec
 
@@ -33,15 +33,30 @@ from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import relabel
 from txndb.sql.bridge import uninterruptible
-from txndb.sql.executor.codegen import Codegen, cannot_fail, row_tuple
-from txndb.sql.executor.pushdown import Groups, Rows, compile_reducer
+from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, row_tuple
+from txndb.sql.executor.pushdown import Columns, Groups, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, IsTest, Not, Or, Param, walk
+from txndb.sql.plan.expr import (
+    And,
+    Call,
+    Case,
+    Coalesce,
+    Col,
+    Const,
+    Expr,
+    InList,
+    IsTest,
+    Not,
+    Or,
+    Param,
+    walk,
+)
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid
-from txndb.storage.mvcc import ScanReducer
+from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
+from txndb.versions import Since
 
-A = TypeVar("A")
+A = ParamSpec("A")
 T = TypeVar("T")
 SHAPES_CACHED: Final = 512
 PROGRAMS_CACHED: Final = 512
@@ -52,6 +67,8 @@ PROGRAM_DEPTH_MAX: Final = 40
 """Nodes of earlier releases cannot compile much deeper expressions."""
 
 _PLAIN_KINDS: Final = ("int", "bool", "str", "bytes", "uuid", "decimal", "float")
+_FUNCTIONS: Final = ("abs", "date_part", "date_trunc", "extract", "length", "lower", "substring", "upper")
+"""The functions that leaseholders evaluate. They are quick, and their results are not much larger than their input."""
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -60,24 +77,47 @@ class NotExpressible(Exception):
     """The filter cannot be pushed down to a leaseholder."""
 
 
+class Program(msgspec.Struct, frozen=True):
+    """Calling this makes the bytes of a program. If it reduces rows, it needs the cluster version `since`."""
+
+    encode: Callable[[Sequence[Any], Any], bytes]
+    since: int
+
+    def __call__(self, p: Sequence[Any], ctx: Any) -> bytes:
+        return self.encode(p, ctx)
+
+
+def can_express(expr: Expr, layout: dict[int, int]) -> bool:
+    """Whether a filter can be part of a program that asks for columns."""
+    if not _is_small([expr]):
+        return False
+    try:
+        _Writer(layout, extended=True).write(expr)
+    except NotExpressible:
+        return False
+    return True
+
+
 def make_program(
     table: TableCodec,
     index: IndexCodec,
     layout: dict[int, int],
     filters: Sequence[Expr],
     gen: Codegen,
-    answer: Rows | Groups | None = None,
-) -> Callable[[Sequence[Any], Any], bytes] | None:
-    """Return `(p, ctx) -> program` for filters over the index's entries, or None if they cannot be pushed down."""
+    answer: Rows | Columns | Groups | None = None,
+) -> Program | None:
+    """Return the program for filters over the index's entries, or None if they cannot be pushed down.
+
+    For columns and groups, making the bytes may raise the error of an expression that no row would have reached. The
+    caller must then scan in another way."""
     grouped = (*answer.keys, *answer.aggregates) if isinstance(answer, Groups) else ()
     if not _is_small([*filters, *grouped]):
         return None
-    values: list[Expr] = []
-    answered = []
+    writer = _Writer(layout, extended=isinstance(answer, Columns | Groups))
+    values = writer.values
     try:
-        conditions = [_write(f, layout, values) for f in filters]
-        if answer is not None:
-            answered = [answer.write(lambda e: _write(e, layout, values))]
+        conditions = list(map(writer.write, filters))
+        answered = [] if answer is None else [answer.write(writer.write)]
     except NotExpressible:
         return None
     if index.primary:
@@ -101,7 +141,7 @@ def make_program(
             cache[key] = found
         return found
 
-    return program
+    return Program(program, Since.COLUMN_PUSHDOWN if isinstance(answer, Columns) else writer.since)
 
 
 def _is_small(exprs: list[Expr]) -> bool:
@@ -139,49 +179,66 @@ def _is_free(expr: Expr) -> bool:
     return all([_is_free(c) for c in expr.children()])
 
 
-def _write(expr: Expr, layout: dict[int, int], values: list[Expr]) -> Any:
-    if isinstance(expr, Const | Param) or (isinstance(expr, Call) and expr.cast and _is_free(expr)):
-        if expr.type.kind not in _PLAIN_KINDS:
-            raise NotExpressible
-        values.append(expr)
-        return ["p", len(values) - 1, expr.type.oid, expr.type.typmod]
-    if isinstance(expr, And | Or) and any(
-        isinstance(e, Call) and e.cast and _is_free(e) and not cannot_fail(e) for e in walk(expr)
-    ):
-        raise NotExpressible  # values are computed before the filter runs: one that is not reached must not fail
-    match expr:
-        case Col() if expr.type.kind in _PLAIN_KINDS:
-            return ["c", layout[expr.id], expr.type.oid, expr.type.typmod]
-        case And():
-            return ["and", *(_write(a, layout, values) for a in expr.args)]
-        case Or():
-            return ["or", *(_write(a, layout, values) for a in expr.args)]
-        case Not():
-            return ["not", _write(expr.arg, layout, values)]
-        case IsTest(arg=Col(id=id_)) if expr.arg.type.kind not in _PLAIN_KINDS:
-            return ["is", expr.test, expr.negated, ["c", layout[id_], TEXT.oid, -1]]
-        case IsTest():
-            return ["is", expr.test, expr.negated, _write(expr.arg, layout, values)]
-        case InList() if all(_is_free(i) for i in expr.items):
-            return ["in", *(_write(a, layout, values) for a in (expr.arg, *expr.items))]
-        case Call(needs=None, volatility="i", strict=True):
-            return _write_call(expr, layout, values)
-    raise NotExpressible
+class _Writer:
+    """Serializes expressions. With `extended` it may use the nodes of cluster version 6, and values that can fail."""
 
+    def __init__(self, layout: dict[int, int], *, extended: bool) -> None:
+        self._layout, self._extended = layout, extended
+        self.values: list[Expr] = []
+        self.since = Since.PUSHDOWN
 
-def _write_call(expr: Call, layout: dict[int, int], values: list[Expr]) -> Any:
-    args = [_write(a, layout, values) for a in expr.args]
-    if expr.cast:
-        if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
+    def write(self, expr: Expr) -> Any:
+        """Return the nested arrays of an expression, or raise `NotExpressible`."""
+        is_cast = isinstance(expr, Call) and expr.cast and _is_free(expr)
+        if isinstance(expr, Const | Param) or is_cast or (self._extended and is_invariant(expr)):
+            if expr.type.kind not in _PLAIN_KINDS:
+                raise NotExpressible
+            self.values.append(expr)
+            return ["p", len(self.values) - 1, expr.type.oid, expr.type.typmod]
+        if isinstance(expr, And | Or) and not self._extended:
+            if any(isinstance(e, Call) and e.cast and _is_free(e) and not cannot_fail(e) for e in walk(expr)):
+                raise NotExpressible  # a value is computed first, and must not fail unless it is reached
+        match expr:
+            case Col() if expr.type.kind in _PLAIN_KINDS:
+                return ["c", self._layout[expr.id], expr.type.oid, expr.type.typmod]
+            case And() | Or():
+                return ["and" if isinstance(expr, And) else "or", *map(self.write, expr.args)]
+            case Not():
+                return ["not", self.write(expr.arg)]
+            case IsTest(arg=Col(id=id_)) if expr.arg.type.kind not in _PLAIN_KINDS:
+                return ["is", expr.test, expr.negated, ["c", self._layout[id_], TEXT.oid, -1]]
+            case IsTest():
+                return ["is", expr.test, expr.negated, self.write(expr.arg)]
+            case InList() if all(_is_free(i) for i in expr.items):
+                return ["in", *map(self.write, (expr.arg, *expr.items))]
+            case Call(needs=None, volatility="i", strict=True):
+                return self._call(expr)
+            case Case():
+                arms = [self.write(part) for arm in expr.whens for part in arm]
+                return self._newer("case", self.write(expr.otherwise), *arms)
+            case Coalesce():
+                return self._newer("coalesce", *map(self.write, expr.args))
+        raise NotExpressible
+
+    def _newer(self, *node: Any) -> list[Any]:
+        if not self._extended:
             raise NotExpressible
-        return ["cast", expr.type.oid, expr.type.typmod, *args]
-    if expr.operator:
-        arg_types = [a.type for a in expr.args]
-        left, right = (None, arg_types[0]) if len(arg_types) == 1 else (arg_types[0], arg_types[1])
-        if builtin.resolve_operator(expr.name, left, right).fn is not expr.fn:
-            raise NotExpressible
-        return ["op", expr.name, *args]
-    raise NotExpressible
+        self.since = Since.COLUMN_PUSHDOWN
+        return list(node)
+
+    def _call(self, expr: Call) -> Any:
+        args, arg_types = list(map(self.write, expr.args)), [a.type for a in expr.args]
+        if expr.cast:
+            if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
+                raise NotExpressible
+            return ["cast", expr.type.oid, expr.type.typmod, *args]
+        if expr.operator:
+            left, right = (None, arg_types[0]) if len(arg_types) == 1 else (arg_types[0], arg_types[1])
+            if builtin.resolve_operator(expr.name, left, right).fn is expr.fn:
+                return ["op", expr.name, *args]
+        elif expr.name in _FUNCTIONS and builtin.resolve_function(expr.name, arg_types).fn is expr.fn:
+            return self._newer("fn", expr.name, *args)
+        raise NotExpressible
 
 
 def _read(node: list[Any]) -> Expr:
@@ -204,6 +261,14 @@ def _read(node: list[Any]) -> Expr:
             return _read_operator(name, [_read(a) for a in args])
         case ["cast", int(oid), int(typmod), arg]:
             return _read_cast(_read(arg), oid, typmod)
+        case ["fn", str(name), *args]:
+            return _read_function(name, [_read(a) for a in args])
+        case ["case", otherwise, *arms]:
+            parts = [_read(a) for a in arms]
+            return Case(parts[1].type, tuple(zip(parts[::2], parts[1::2], strict=True)), _read(otherwise))
+        case ["coalesce", *args]:
+            parts = [_read(a) for a in args]
+            return Coalesce(parts[0].type, tuple(parts))
     raise InternalError(f"unknown filter node {node!r}")
 
 
@@ -213,6 +278,11 @@ def _read_operator(name: str, args: list[Expr]) -> Expr:
     return Call(
         found.result, name, tuple(args), found.fn, found.source, found.strict, "i", found.needs, operator=True
     )
+
+
+def _read_function(name: str, args: list[Expr]) -> Expr:
+    found = builtin.resolve_function(name, [arg.type for arg in args])
+    return Call(found.result, name, tuple(args), found.fn, found.source, found.strict, "i", found.needs)
 
 
 def _read_cast(arg: Expr, oid: int, typmod: int) -> Expr:
@@ -250,12 +320,12 @@ class ProgramCompiler:
         return found
 
 
-def _contained(function: Callable[[A], T]) -> Callable[[A], T]:
+def _contained(function: Callable[A, T]) -> Callable[A, T]:
     """Wrap a part of a program so that it raises nothing but errors of its statement."""
 
-    def call(argument: A) -> T:
+    def call(*arguments: A.args, **named: A.kwargs) -> T:
         try:
-            return function(argument)
+            return function(*arguments, **named)
         except TxndbError:
             raise
         except Exception as error:
@@ -265,7 +335,7 @@ def _contained(function: Callable[[A], T]) -> Callable[[A], T]:
 
 
 def _contained_reducer(reducer: ScanReducer) -> ScanReducer:
-    def start() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
+    def start() -> tuple[Take, Callable[[], bytes]]:
         take, answer = reducer.start()
         return _contained(take), answer
 

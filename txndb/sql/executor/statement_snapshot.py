@@ -24,6 +24,7 @@ from txndb.sql.executor.writer import row_writes
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch
 from txndb.txn.keyorder import KeyOrder
 from txndb.txn.multispan import one_by_one
+from txndb.versions import Since
 
 
 class StatementSnapshot:
@@ -120,6 +121,6 @@ class StatementSnapshot:
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         return one_by_one(self.scan, spans, options)
 
-    def can_push_down(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Pushdown is never possible, because a write may come between two pages."""
         return False

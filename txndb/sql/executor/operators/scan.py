@@ -13,19 +13,20 @@ from functools import partial
 from itertools import compress
 from typing import Any, Final, TypeVar
 
-from txndb.encoding.rows import join_rows
+from txndb.encoding.rows import join_pages, join_rows
+from txndb.errors import SqlError
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
+from txndb.sql.executor.scan_spec import Program
 from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
 
 T = TypeVar("T")
 Values = Callable[[Any, Sequence[Any], Any], Row]
-Program = Callable[[Sequence[Any], Any], bytes]
 PageDecoder = Callable[[bytes], Rows]
 
 GET_KEYS_MAX: Final = 1024
@@ -200,9 +201,10 @@ class SpanScan(Operator):
 
     async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
         """Yield the joined entries of the spans, up to `limit` of each."""
-        if self.pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1]):
-            async for page in program_results(x, spans, self.pages(x.params, x.env)):
-                yield page
+        pages = self.pages
+        if pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1], pages.since):
+            async for _, pairs in scan_spans(x, spans, ScanOptions(program=pages(x.params, x.env))):
+                yield join_pages([page for _, page in pairs])
         else:
             async for _, pairs in self.pairs(x, spans, limit):
                 yield join_rows([value for _, value in pairs])
@@ -217,6 +219,50 @@ class SpanScan(Operator):
         return scan_spans(x, spans, ScanOptions(self.entries.lock, limit, self.reverse, program))
 
 
+class ColumnScan(Operator):
+    """Reads all entries within the bounds, of which leaseholders send only the columns that are used."""
+
+    bounds: BoundsCode
+    program: Program
+    decode: PageDecoder
+    keep: Batch | None
+    """The filters that are not part of the program."""
+    table: Fetcher | None
+    primary_keys: Callable[[Rows], list[bytes]]
+    otherwise: Callable[[], Operator]
+    """Builds the scan for when the program cannot be used."""
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        answers = pushed_down(x, self.bounds, self.program)
+        if answers is None:
+            async for rows in self.otherwise().batches(x):
+                yield rows
+            return
+        async for some in answers:
+            entries = (
+                self.decode(some[0]) if len(some) == 1 else [row for one in some for row in self.decode(one)]
+            )
+            if entries and self.keep is not None:
+                entries = self.keep(entries, x.params, x.env)
+            if entries and self.table is not None:
+                async for rows in self.table.rows(x, self.primary_keys(entries)):
+                    yield rows
+            elif entries:
+                yield entries
+
+
+def pushed_down(x: ExecContext, bounds: BoundsCode, program: Program) -> AsyncIterator[list[bytes]] | None:
+    """Return the answers to a program that asks for columns or groups, in batches. Returns None if it cannot run."""
+    spans = bounds.listed((), x)
+    if spans is None or (spans and not x.view.can_push_down(spans[0][0], spans[-1][1], program.since)):
+        return None
+    try:
+        options = ScanOptions(program=program(x.params, x.env))
+    except SqlError:
+        return None
+    return ([answer for _, answer in pairs] async for _, pairs in scan_spans(x, spans, options))
+
+
 async def scan_spans(x: ExecContext, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
     """Scan spans in the given order. A request counts as work even if it finds nothing."""
     await x.yield_to_loop(REQUEST_ROWS + 8 * len(spans))
@@ -227,13 +273,6 @@ async def scan_spans(x: ExecContext, spans: Sequence[Span], options: ScanOptions
     lock, limit, reverse, program = options
     async for pairs in x.view.scan(*spans[0], lock=lock, limit=limit, reverse=reverse, program=program):
         yield [0] * len(pairs), pairs
-
-
-async def program_results(x: ExecContext, spans: Sequence[Span], program: bytes) -> AsyncIterator[bytes]:
-    """Yield the results of a pushed-down program, page by page."""
-    async for _, pairs in scan_spans(x, spans, ScanOptions(program=program)):
-        for _, answer in pairs:
-            yield answer
 
 
 class VirtualScan(Operator):

@@ -368,11 +368,11 @@ def le(a: Decimal, b: Decimal) -> bool:
 
 
 def gt(a: Decimal, b: Decimal) -> bool:
-    return lt(b, a)
+    return a > b if a == a and b == b else b == b
 
 
 def ge(a: Decimal, b: Decimal) -> bool:
-    return le(b, a)
+    return a >= b if a == a and b == b else a != a
 
 
 def sort_key(value: Decimal) -> tuple[bool, Decimal]:

@@ -1,0 +1,104 @@
+"""Decodes single columns of a page of rows, and makes rows of the columns in a response.
+
+Decoding costs several times as much as evaluating a filter, so the columns of a cached page are cached with it. Equal
+strings and numerics of a page share one object, which saves both memory and the parsing of numerics.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from functools import lru_cache
+from itertools import repeat
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from txndb.encoding.rows import part_decoder
+
+OBJECT_BYTES: Final = 40
+"""The approximate memory of a number, with the pointer to it. A string takes twice as much besides its characters."""
+
+
+class ColumnSpec(NamedTuple):
+    """A column of a row. `missing` is its value in rows that are shorter. With the kind "str", a numeric stays text."""
+
+    slot: int
+    kind: str
+    missing: Any
+
+
+class DecodedColumns:
+    """The columns of one page that were decoded so far, and their approximate memory."""
+
+    __slots__ = ("bytes", "columns")
+
+    def __init__(self) -> None:
+        self.columns: dict[str, tuple[Any, ...]] = {}
+        self.bytes = 0
+
+
+ColumnReader = Callable[[bytes, DecodedColumns], list[tuple[Any, ...]]]
+
+
+def column_reader(specs: Sequence[ColumnSpec]) -> ColumnReader:
+    """Return a function that gives these columns of a page, and decodes them unless that was done before."""
+    names = list(map(repr, specs))  # this tells 1.0 from 1.00
+    width = max([spec.slot + 1 for spec in specs], default=0)
+    defaults: list[Any] = [None] * width
+    for spec in specs:
+        defaults[spec.slot] = str(spec.missing) if type(spec.missing) is Decimal else spec.missing
+    parts = part_decoder(["str"] * width, defaults, {spec.slot for spec in specs})
+
+    def read(page: bytes, decoded: DecodedColumns) -> list[tuple[Any, ...]]:
+        known = decoded.columns
+        try:
+            return list(map(known.__getitem__, names))
+        except KeyError:
+            rows = parts(page)
+        for name, spec in zip(names, specs, strict=True):
+            if name not in known:
+                known[name], size = _column(
+                    tuple(map(attrgetter(f"c{spec.slot}"), rows)), spec.kind, len(page)
+                )
+                decoded.bytes += size
+        return list(map(known.__getitem__, names))
+
+    return read
+
+
+def _column(values: tuple[Any, ...], kind: str, page_bytes: int) -> tuple[tuple[Any, ...], int]:
+    """Convert the stored values of a column, and estimate their memory."""
+    if kind in ("int", "bool", "float"):
+        return values, OBJECT_BYTES * len(values)
+    if kind not in ("str", "bytes", "uuid", "decimal"):
+        return values, OBJECT_BYTES * page_bytes
+    distinct = dict(zip(values, values, strict=True))
+    distinct.pop(None, None)
+    size = 8 * len(values) + 2 * OBJECT_BYTES * len(distinct) + sum(map(len, distinct))
+    if kind == "decimal":
+        distinct = dict(zip(distinct, map(Decimal, distinct), strict=True))
+    return tuple(map(distinct.get, values)), size
+
+
+@lru_cache(maxsize=256)
+def columns_decoder(
+    kinds: tuple[str, ...], slots: tuple[int, ...]
+) -> Callable[[bytes], list[tuple[Any, ...]]]:
+    """Return a decoder of an array that holds a number of rows and then their columns at `slots`. It makes rows of
+    `kinds`, with None in the other columns."""
+    types = (int, *(list[Decimal | None] if kinds[slot] == "decimal" else Any for slot in slots))
+    unpack = msgspec.msgpack.Decoder(tuple[types]).decode  # type: ignore[valid-type]
+    nulls: list[Any] = [repeat(None)] * len(kinds)
+
+    def decode(data: bytes) -> list[tuple[Any, ...]]:
+        count, *given = unpack(data)
+        if not given:
+            return [(None,) * len(kinds)] * count
+        columns = nulls.copy()
+        for slot, column in zip(slots, given, strict=True):
+            columns[slot] = column
+        return list(zip(*columns, strict=False))
+
+    return decode
