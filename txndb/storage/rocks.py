@@ -100,7 +100,7 @@ class RocksEngine:
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
         at = self._db.iter(options)  # the view is pinned here, before the first pair is asked for
-        return self._backward(at, start, options) if reverse else self._forward(at, start, options)
+        return self._backward(at, start, end, options) if reverse else self._forward(at, start, options)
 
     def cursor(self, end: bytes) -> Reader:
         options = ReadOptions()
@@ -116,15 +116,15 @@ class RocksEngine:
             following()
         self._must_be_at_the_end(at)
 
-    def _backward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
+    def _backward(
+        self, at: RdictIter, start: bytes, end: bytes, options: ReadOptions
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate backwards. This checks `start` itself, as set_iterate_lower_bound (0.3.29) sets the upper bound."""
-        valid, key, value, preceding = at.valid, at.key, at.value, at.prev
-        at.seek_to_last()
-        while valid():
-            found = key()
-            if found < start:
-                return
-            yield found, value()
+        key, value, preceding = at.key, at.value, at.prev
+        at.seek_for_prev(end)
+        while (found := key()) is not None and found >= start:
+            if found < end:
+                yield found, value()
             preceding()
         self._must_be_at_the_end(at)
 
@@ -269,7 +269,7 @@ class _Cursor:
         is_ahead, self._passed = start >= self._passed, max(start, end)
         if reverse:
             self._passed = b"\xff"
-            yield from self._backward(start, end)
+            yield from self._engine._backward(self._at, start, end, self._options)
             return
         found = None
         if is_ahead and (self._seeks < 2 or not self._seeks % 16):
@@ -289,15 +289,6 @@ class _Cursor:
             found = key()
         if found is None:
             self._engine._must_be_at_the_end(self._at)
-
-    def _backward(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        at = self._at
-        at.seek_for_prev(end)
-        while (found := at.key()) is not None and found >= start:
-            if found < end:
-                yield found, at.value()
-            at.prev()
-        self._engine._must_be_at_the_end(at)
 
 
 def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float:

@@ -155,7 +155,14 @@ class Builder:
     def _limit(self, node: ph.LimitRows) -> ops.Operator:
         null = Const(BOOL, None)
         bounds = row_tuple(self.gen(), (node.limit or null, node.offset or null))
-        return ops.Limit(self.build(node.input), bounds)
+        below = node.input.input if isinstance(node.input, ph.ProjectRows) else node.input
+        parts = tuple(part for part in (node.limit, node.offset) if part is not None)
+        is_pushed = (
+            isinstance(below, ph.IndexScan)
+            and below.limit == parts
+            and not (below.search or below.combination)
+        )
+        return ops.Limit(self.build(node.input), bounds, is_pushed)
 
     def _window(self, node: ph.WindowRows) -> ops.Operator:
         call, below = node.calls[0], node.input

@@ -253,6 +253,7 @@ class Codegen:
     def _once(self, source: str) -> str:
         """Return source that computes a value for the first row that needs it, and reuses it for the others."""
         name = self.temp()
+        self._nodes += 2
         self.preamble.append(f"{name} = []")
         return f"({name}[0] if {name} else {name}.append({source}) or {name}[0])"
 

@@ -149,6 +149,8 @@ class Limit(Operator):
 
     input: Operator
     bounds: Callable[[Any, Sequence[Any], Any], Row]
+    is_pushed: bool = False
+    """Whether the input ends by itself after these rows. Letting it end is cheaper than abandoning it."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         limit, skip = await x.call(self.bounds, ())
@@ -161,8 +163,8 @@ class Limit(Operator):
                 yield batch
                 continue
             yield batch[:left]
-            left -= len(batch)
-            if left <= 0:
+            left = max(0, left - len(batch))
+            if not left and not self.is_pushed:
                 return
 
 

@@ -92,16 +92,14 @@ class LookupJoin(Operator):
         return [fetched.get(key, ()) for key in keys]
 
     async def _by_spans(self, x: ExecContext, rows: Rows, wanted: int | None, limit: int) -> Found:
-        numbers: dict[Span, int] = {}
-        asked: list[list[int] | None] = []
-        for row in rows:
-            spans = self.inner.bounds.listed(row, x) if len(numbers) < 2 * GET_KEYS_MAX else None
-            asked.append(
-                None if spans is None else [numbers.setdefault(span, len(numbers)) for span in spans]
-            )
-            if not self.inner.bounds.is_single:
-                await x.yield_to_loop(len(spans or ()) + 1)
-        fetched, cut = await self._read(x, list(numbers), limit)
+        if self.inner.bounds.is_single:
+            listed = [self.inner.bounds.listed(row, x) for row in rows]
+        else:
+            listed = await self._listed(x, rows)
+        spans = sorted(set(chain.from_iterable(filter(None, listed))))
+        number_of = dict(zip(spans, range(len(spans)), strict=True)).__getitem__
+        asked = [None if own is None else list(map(number_of, own)) for own in listed]
+        fetched, cut = await self._read(x, spans, limit)
         found: Found = []
         for row, own in zip(rows, asked, strict=True):
             if own is None:
@@ -119,6 +117,16 @@ class LookupJoin(Operator):
             else:
                 found.append(None)
         return found
+
+    async def _listed(self, x: ExecContext, rows: Rows) -> list[list[Span] | None]:
+        """Return the spans of each row, until they are too many for one slice."""
+        listed: list[list[Span] | None] = []
+        count = 0
+        for row in rows:
+            listed.append(spans := self.inner.bounds.listed(row, x) if count < 2 * GET_KEYS_MAX else None)
+            count += len(spans or ())
+            await x.yield_to_loop(len(spans or ()) + 1)
+        return listed
 
     async def _read(self, x: ExecContext, spans: list[Span], limit: int) -> tuple[list[Rows], set[int]]:
         """Return the rows of each span, and the numbers of the spans that may have more."""

@@ -156,12 +156,13 @@ class SpanScan(Operator):
             size = max(2 * left, FIRST_ROWS)
         exact = bool(left) and not self.filters_here
         found = self._points(x, outer) if self.point else self._scanned(x, outer, size, exact)
+        ends_itself = exact and self.bounds.is_single  # abandoning a generator costs the event loop a task
         async for rows in found if self.table is None else self._fetched(x, self.table, found):
             if left is not None:
                 rows = rows[:left]
                 left -= len(rows)
             yield rows
-            if left == 0:
+            if left == 0 and not ends_itself:
                 return
 
     async def _fetched(
@@ -182,18 +183,17 @@ class SpanScan(Operator):
         async for spans in self.bounds.spans(outer, x, self.reverse):
             at = 0
             while size and at < len(spans) and (self.entries.lock or not exact or len(spans) == 1):
-                start, end = spans[at]
-                count, last = 0, b""
-                async for _, pairs in self.pairs(x, [(start, end)], size):
+                (start, end), count, last = spans[at], 0, b""
+                await x.yield_to_loop(REQUEST_ROWS)
+                async for pairs in x.view.scan(start, end, **self._options(x, size)._asdict()):
                     count, last = count + len(pairs), pairs[-1][0]
                     if entries := self._decoded(x, join_rows([value for _, value in pairs])):
                         yield entries
-                if count < size:
+                if count < size or (exact and self.bounds.is_single):
                     at += 1
                 else:
                     spans[at] = (start, last) if self.reverse else (last + b"\0", end)
-                if not exact:
-                    size = size * GROWTH if size * GROWTH < PAUSE_ROWS else 0
+                size = size - count if exact else size * GROWTH if size * GROWTH < PAUSE_ROWS else 0
             if at < len(spans):
                 async for page in self._pages(x, spans[at:], size):
                     if entries := self._decoded(x, page):
@@ -215,8 +215,11 @@ class SpanScan(Operator):
 
     def pairs(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[SpanBatch]:
         """Yield up to `limit` stored entries of each span."""
+        return scan_spans(x, spans, self._options(x, limit))
+
+    def _options(self, x: ExecContext, limit: int) -> ScanOptions:
         program = b"" if self.program is None else self.program(x.params, x.env)
-        return scan_spans(x, spans, ScanOptions(self.entries.lock, limit, self.reverse, program))
+        return ScanOptions(self.entries.lock, limit, self.reverse, program)
 
 
 class ColumnScan(Operator):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
@@ -46,6 +47,7 @@ _ALIASES: Final = {
 }
 
 
+@lru_cache(maxsize=64)
 def _unit(field: str) -> str:
     word = field.lower()
     return _ALIASES.get(word, word)
@@ -87,8 +89,13 @@ def date_trunc(field: str, stamp_us: int, type_name: str = _STAMP) -> int:
         if unit in _ZONE_FIELDS:
             _unsupported(field, type_name)
         _unrecognized(field, type_name)
-    fields = calendar.fields_of(stamp_us)
-    year, month = fields.year, fields.month
+    return _period_start(unit, stamp_us // DAY_US)
+
+
+@lru_cache(maxsize=4096)
+def _period_start(unit: str, days: int) -> int:
+    """Return the start of the month, or of the longer unit, that a day lies in."""
+    year, month, _ = calendar.civil_of(days)
     if unit == "quarter":
         month = (month - 1) // 3 * 3 + 1
     elif unit != "month":
@@ -207,6 +214,7 @@ def extract_timestamptz(ctx: EvalContext, field: str, stamp_us: int) -> Decimal 
     return _extract(field, calendar.to_zone(stamp_us, ctx.zone), _STAMPTZ, stamp_us)
 
 
+@lru_cache(maxsize=4096)
 def extract_date(field: str, days: int) -> Decimal | None:
     """Fields of a date; those of a time of day are not supported."""
     unit = _unit(field)

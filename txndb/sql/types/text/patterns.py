@@ -34,10 +34,16 @@ def like_matcher(pattern: str, escape: str = "\\") -> Matcher:
     if None not in first and not middle and not last:
         head = _text(first)
         return lambda value: value.startswith(head)
-    if len(middle) == 1 and None not in middle[0] and not first and not last:
-        inner = _text(middle[0])
+    if None not in last and not middle and not first:
+        tail = _text(last)
+        return lambda value: value.endswith(tail)
+    in_order = _in_order(first, middle, last)
+    if not middle or None in middle[0]:
+        return in_order
+    inner = _text(middle[0])
+    if len(middle) == 1 and not first and not last:
         return lambda value: inner in value
-    return _in_order(first, middle, last)
+    return lambda value: inner in value and in_order(value)
 
 
 def _in_order(first: Run, middle: list[Run], last: Run) -> Matcher:
