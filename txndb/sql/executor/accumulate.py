@@ -13,9 +13,9 @@ from typing import Any
 
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.executor.codegen import Codegen
-from txndb.sql.executor.operators.sort import Reversed
 from txndb.sql.plan.expr import Aggregate, Expr
 from txndb.sql.types import group_key, sort_key
+from txndb.sql.types.ordering import Reversed
 
 _LISTING = ("array_agg", "string_agg", GATHER)
 

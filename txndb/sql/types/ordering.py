@@ -27,6 +27,24 @@ from txndb.sql.types.numeric import decimals
 Key = Callable[[Any], Any]
 
 
+class Reversed:
+    """Wraps a value so that it sorts in reverse."""
+
+    __slots__ = ("value",)
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __lt__(self, other: Reversed) -> bool:
+        less: bool = other.value < self.value
+        return less
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Reversed) and bool(self.value == other.value)
+
+    __hash__ = None  # type: ignore[assignment]
+
+
 def sort_key(sql_type: SqlType) -> Key | None:
     """The ordering key function of a type, None when values order by themselves."""
     if sql_type.kind == "float":

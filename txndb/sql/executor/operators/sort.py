@@ -23,6 +23,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import PART_ROWS, MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.types.ordering import Reversed
 
 SHARE_ROWS: Final = 4096
 """The usual size of a bucket. One call sorts up to twice as many rows, in about ten milliseconds with two text keys."""
@@ -36,24 +37,6 @@ KEY_BYTES: Final = 100
 """The memory of a row's sort key, which shares its values with the row."""
 Keys = list[list[Any]]
 """The sort keys of some rows, as one list for each pass."""
-
-
-class Reversed:
-    """Wraps a value so that it sorts in reverse."""
-
-    __slots__ = ("value",)
-
-    def __init__(self, value: Any) -> None:
-        self.value = value
-
-    def __lt__(self, other: Reversed) -> bool:
-        less: bool = other.value < self.value
-        return less
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Reversed) and bool(self.value == other.value)
-
-    __hash__ = None  # type: ignore[assignment]
 
 
 class Order:
