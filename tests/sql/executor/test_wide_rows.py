@@ -145,7 +145,7 @@ def test_a_window_fails_only_if_it_really_holds_too_much() -> None:
         "t WHERE v = 1",
         f"t WHERE k = ANY (ARRAY{list(range(1, COUNT + 1))})",
         "(VALUES (1), (2)) a (h) LEFT JOIN t ON v = h",
-        f"unnest(ARRAY{list(range(1, COUNT + 1))}) h, LATERAL (SELECT x FROM t WHERE k = h) s",
+        f"unnest(ARRAY{list(range(1, COUNT + 1))}) h, LATERAL (SELECT x FROM t WHERE k = h OFFSET 0) s",
     ],
     ids=["secondary index", "list of keys", "lookup join", "lateral"],
 )

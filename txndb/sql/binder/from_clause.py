@@ -13,7 +13,6 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder, no_rows
 from txndb.sql.binder.inheritance import (
-    PROBES,
     expand_inheritance,
     has_descendants,
     key_of,
@@ -43,12 +42,15 @@ from txndb.sql.plan.logical import (
     Limit,
     Logical,
     Project,
+    Recursive,
     Scan,
     Shared,
     ValuesRows,
     VirtualScan,
     WorkingRows,
     is_volatile_plan,
+    outer_params,
+    walk_plan,
 )
 from txndb.sql.types.core import BOOL, INT8, OID, type_by_oid
 
@@ -219,8 +221,7 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
         members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))
     levels = levels_of(over_columns(st, scan.table, scan.columns), table)
-    probes = tuple(st.new_outer() for _ in range(PROBES))
-    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels, probes=probes)
+    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels)
 
 
 def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
@@ -256,7 +257,7 @@ def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col
 
 
 def _bind_cte_reference(binder: BindsQueries, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
-    """Bind a reference to a CTE. Each reference binds the CTE's query again, unless it is volatile."""
+    """Bind a reference to a CTE. Each reference binds the CTE's query again, unless it is materialized."""
     cte = common.table
     recursion = next((r for r in binder.st.recursions if r.table is cte), None)
     if recursion is not None:
@@ -291,7 +292,7 @@ def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Lo
             plan, names = bind_cte(binder, cte, common.scope)
         finally:
             st.ctes = saved
-        if not is_volatile_plan(plan):
+        if not is_volatile_plan(plan) and not _is_materialized(common, plan):
             st.inlined_ctes.append(range(first_id, st.next_column_id))
             return plan, names
         if len(common.scope.outer) > known:
@@ -307,6 +308,16 @@ def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Lo
     }
     st.domains |= {c.id: st.domains.get(o.id, 0) for c, o in zip(columns, plan.columns, strict=True)}
     return Shared(columns, plan, number), names
+
+
+def _is_materialized(common: Cte, plan: Logical) -> bool:
+    """As in PostgreSQL, a CTE is computed once if it says so or has several references. That is not possible if it
+    depends on an outer row or a recursion, and a recursive one stays inline so that a LIMIT can end it."""
+    wanted = common.table.materialized
+    if wanted is None:
+        wanted = common.references[common.table.name] > 1
+    recurses = (isinstance(node, Recursive | WorkingRows) for node in walk_plan(plan))
+    return wanted and not outer_params(plan) and not any(recurses)
 
 
 def bind_cte(binder: BindsQueries, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:

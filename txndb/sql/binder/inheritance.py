@@ -26,8 +26,6 @@ from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import BOOL, OID, RECORD
 
 TABLEOID: Final = "tableoid"
-PROBES: Final = 4
-"""The number of columns from a join's other side that can constrain the index scans of child tables."""
 
 
 def has_descendants(table: TableDesc, *, only: bool) -> bool:

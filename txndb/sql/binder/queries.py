@@ -101,7 +101,7 @@ class QueryBinder:
 
         With `keep_unknown`, untyped constants in the target list stay untyped, for `coerce_unknown_outputs`.
         """
-        self.st.define(query.with_, scope)
+        self.st.define(query.with_, scope, query)
         try:
             plan, names = self._bind_body(query, scope, keep_unknown=keep_unknown)
             if query.with_ties:  # the rows are chosen before the sort keys are cut off

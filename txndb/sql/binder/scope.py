@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from typing import Any, Protocol, cast
@@ -58,6 +59,21 @@ class Cte(msgspec.Struct):
     """It may reference the CTEs in `BindContext.ctes[:level]`."""
     scope: Scope
     """The scope of the query that defines it. It may read the columns of the scopes that enclose that one."""
+    references: Counter[str] = msgspec.field(default_factory=Counter)
+    """How often the query that has the WITH clause mentions each table name."""
+
+
+def _table_names(syntax: object) -> Counter[str]:
+    names: Counter[str] = Counter()
+    stack = [syntax]
+    while stack:
+        yield_point()
+        node = stack.pop()
+        if isinstance(node, ast.TableRef):
+            names[node.name.name] += 1
+        if isinstance(node, tuple | ast.Node):
+            stack += node if isinstance(node, tuple) else msgspec.structs.astuple(node)
+    return names
 
 
 class ModifyingCte(msgspec.Struct):
@@ -162,7 +178,7 @@ class BindContext:
         """The CTEs whose recursive term is being bound."""
         self.recursions_done = 0
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
-        """The volatile CTEs that have been bound. The index of each is its number."""
+        """The materialized CTEs that have been bound. The index of each is its number."""
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
         self.origins: dict[int, tuple[int, int]] = {}
         """Column id -> (table id, column number from 1), for result descriptions."""
@@ -221,7 +237,9 @@ class BindContext:
             self.param_types.append(None)
         return Param(self.param_types[index - 1] or UNKNOWN, index - 1)
 
-    def define(self, tables: tuple[ast.CommonTable, ...], scope: Scope) -> None:
+    def define(
+        self, tables: tuple[ast.CommonTable, ...], scope: Scope, owner: ast.Node | None = None
+    ) -> None:
         """Bring the CTEs of a query's WITH clause into scope."""
         names: set[str] = set()
         for table in tables:
@@ -235,9 +253,9 @@ class BindContext:
             if not isinstance(table.query, ast.Query) and (scope.parent is not None or not self.is_top):
                 message = "WITH clause containing a data-modifying statement must be at the top level"
                 raise sql_error("0A000", message, position=table.pos)
-        before = len(self.ctes)
+        before, references = len(self.ctes), _table_names(owner if tables else None)
         frames = [
-            {table.name: Cte(table, before + (len(tables) if table.recursive else at), scope)}
+            {table.name: Cte(table, before + (len(tables) if table.recursive else at), scope, references)}
             for at, table in enumerate(tables)
         ]
         self.ctes += frames

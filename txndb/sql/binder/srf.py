@@ -101,4 +101,4 @@ def join_function_scan(st: BindContext, plan: Logical, scan: FunctionScan) -> Lo
         return Apply(width, plan, scan, "lateral", tuple(lateral.outer.values()))
     if isinstance(plan, ValuesRows) and plan.rows == ((),):
         return scan  # a SELECT without FROM
-    return Join(width, "INNER", plan, scan, ())
+    return Join(width, "INNER", plan, scan, (), keeps_order=True)

@@ -24,6 +24,7 @@ from txndb.sql.catalog.activity import (
 )
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
+from txndb.sql.catalog.planner_settings import PlannerSettings
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource
@@ -168,6 +169,7 @@ class SessionInfo(msgspec.Struct):
     privileges_key: str = ""
     """The three fields above, encoded for plan cache keys."""
     identity: RoleSwitcher = _SET_BY_SESSION
+    planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
     storage: StorageSizes = _SET_BY_SESSION
     statements: ClusterStatements = _SET_BY_SESSION

@@ -16,7 +16,7 @@ from txndb.encoding.keys import Encoder, decode_element, key_encoder, prefix_end
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.table import IndexCodec
-from txndb.sql.plan.physical import Bounds
+from txndb.sql.plan.physical import OPEN_BOUND, Bounds
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock, Span
 
@@ -143,11 +143,12 @@ class BoundsCode:
         """Encode the range. Returns None if a NULL bound makes it empty."""
         bounds, count = self.bounds, self._count
         middle = len(values) - len(bounds.high)
-        low = self._bound(values[middle - len(bounds.low) : middle], bounds.low_inclusive)
-        high = self._bound(values[middle:], bounds.high_inclusive)
-        if (bounds.low and not low[0]) or (bounds.high and not high[0]):
+        ends = values[middle - len(bounds.low) : middle], values[middle:]
+        lowest, highest = (() if end and end[0] is OPEN_BOUND else end for end in ends)
+        low, high = self._bound(lowest, bounds.low_inclusive), self._bound(highest, bounds.high_inclusive)
+        if (lowest and not low[0]) or (highest and not high[0]):
             return None
-        if not bounds.high:  # NULL is above every value
+        if not highest:  # NULL is above every value
             high = self.index.null_bound(count), False
         first, last = (high, low) if self.index.descending[count] else (low, high)
         return first[0], not first[1], *last

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
+from math import dist
 from typing import Any, Final, TypeVar
 
 from txndb.errors import InternalError
-from txndb.sql.bridge import bridged, is_bridged, steps_taken
+from txndb.sql.bridge import bridged, interruptible, is_bridged, steps_taken
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraint_queue import run_after_checks
@@ -24,7 +26,8 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.modifying_cte import run_with_ctes
 from txndb.sql.executor.operators.base import Limit, Operator, Rows
 from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
-from txndb.sql.plan.expr import Col, Const
+from txndb.sql.optimizer.custom_plans import PlanChoices, Signature
+from txndb.sql.plan.expr import Const
 from txndb.sql.plan.physical import (
     ConstantRows,
     DistinctRows,
@@ -41,6 +44,8 @@ from txndb.sql.plan.physical import (
 
 T = TypeVar("T")
 
+VARIANTS_MAX: Final = 16
+"""A statement has at most this many plans. Further executions take the one with the nearest signature."""
 SHORT_ROWS: Final = 10
 """A result of this many rows is held whole, however wide they are."""
 
@@ -68,13 +73,14 @@ class Executable:
         self.calls = plan.calls
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may return too many rows to hold in memory."""
+        self._variants = PlanVariants(self, plan.choices) if isinstance(plan.choices, PlanChoices) else None
         builder = Builder(catalog, len(plan.param_types))
         builder.effects = Effects(plan)
         steps_before = steps_taken()
         root = plan.root
         self.operator: Operator | ModifyTable
         if isinstance(root, Physical):
-            self.operator = builder.root(_compact(root, plan))
+            self.operator = builder.root(root)
         else:
             self.operator = ModifyTable(builder, root, plan.calls)
         self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
@@ -86,10 +92,18 @@ class Executable:
         """Return the run-time parameter vector: the given values, then room for outer columns."""
         return [*values, *([None] * self.outer_count)] if self.outer_count else values
 
+    async def for_execution(self, x: ExecContext) -> Executable:
+        """Return the plan that runs for the parameters of `x`, which may be this one."""
+        return self if self._variants is None else await self._variants.choose(x)
+
     async def run(self, x: ExecContext) -> tuple[int, Rows]:
         """Run the statement to its end; return the number of rows affected or returned, and the rows for the client."""
+        chosen = self if self._variants is None else await self._variants.choose(x)
+        return await chosen._run_whole(x)
+
+    async def _run_whole(self, x: ExecContext) -> tuple[int, Rows]:
         if self.may_wait and not is_bridged():
-            return await bridged(self.run(x))
+            return await bridged(self._run_whole(x))
         try:
             if self.calls:
                 made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
@@ -131,7 +145,9 @@ class Executable:
         if self.changes or not (self.may_be_long or self.calls):
             rows = (await self.run(x))[1][:count]
         else:
-            rows = await self.enter(x, partial(Limit(self.operator, lambda *_: (count, 0)).collect, x))
+            operator = (await self.for_execution(x)).operator
+            assert isinstance(operator, Operator)
+            rows = await self.enter(x, partial(Limit(operator, lambda *_: (count, 0)).collect, x))
         return len(rows), rows
 
     async def _run(self, x: ExecContext) -> tuple[int, Rows]:
@@ -148,6 +164,14 @@ class Executable:
             raise InternalError("only a query can be streamed")
         if self.changes or self.plan.may_write:
             return self._whole(x)
+        return self._batches(x, to_the_end) if self._variants is None else self._chosen_batches(x, to_the_end)
+
+    async def _chosen_batches(self, x: ExecContext, to_the_end: bool) -> AsyncIterator[Rows]:
+        async for batch in (await self.for_execution(x))._batches(x, to_the_end):
+            yield batch
+
+    def _batches(self, x: ExecContext, to_the_end: bool) -> AsyncIterator[Rows]:
+        assert isinstance(self.operator, Operator)
         batches = self.operator.batches(x)
         if self.shares_rows:
             batches = _releasing_shared(x, batches)
@@ -172,6 +196,37 @@ class Executable:
         yield rows
 
 
+class PlanVariants:
+    """The plans of one statement, by the signature of the executions that each serves (`optimizer.custom_plans`)."""
+
+    def __init__(self, generic: Executable, choices: PlanChoices) -> None:
+        self._choices = choices
+        self._plans: dict[Signature, Executable] = {}
+        if choices.generic_signature is not None:
+            self._plans[choices.generic_signature] = generic
+
+    async def choose(self, x: ExecContext) -> Executable:
+        """Return the plan for an execution, and make it if there is none yet."""
+        info, locking = session_of(x.env).info, x.view is x.txn
+        if not self._choices.is_current(info):
+            self._choices = await interruptible(partial(self._choices.refreshed, info, x.env))
+            self._plans = {}
+        choices, plans = self._choices, self._plans
+        signature = choices.signature(x.params, x.env, locking)
+        if (found := plans.get(signature)) is not None and not choices.plans_each_time:
+            return found
+        if len(plans) >= VARIANTS_MAX and not choices.plans_each_time:
+            return plans[min(plans, key=partial(dist, signature))]
+
+        def make() -> Executable:
+            return Executable(x.catalog.tracking(None), choices.custom(info, x.env, x.params, locking))
+
+        made = await interruptible(partial(make))
+        if not choices.plans_each_time:
+            plans[signature] = made
+        return made
+
+
 async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
     """Drop the rows of CTEs when a stream ends, also if a traceback keeps the context."""
     try:
@@ -193,14 +248,3 @@ def _may_be_long(node: Any) -> bool:
         case LimitRows(limit=Const(value=int(count))) if count <= SHORT_ROWS:
             return False
     return not isinstance(node, ConstantRows)
-
-
-def _compact(root: Physical, plan: Plan) -> Physical:
-    """Project the root's rows to exactly the output columns."""
-    count = len(plan.output or ())
-    if plan.procedure is not None or (plan.slots == tuple(range(count)) and root.width == count):
-        return root
-    by_slot: dict[int, int] = {slot: column for column, slot in root.layout.items()}
-    assert plan.output is not None
-    exprs = tuple(Col(c.type, by_slot[s], c.name) for c, s in zip(plan.output, plan.slots, strict=True))
-    return ProjectRows(layout={}, width=count, nonnull=root.nonnull, rows=root.rows, input=root, exprs=exprs)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.sql.optimizer.access_paths import Wanted, choose_path
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.access_paths import AccessPaths
+from txndb.sql.optimizer.context import PlanContext, Wanted, above
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.plan.expr import Call, Const, Expr, columns_of
@@ -16,29 +17,50 @@ from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRow
 from txndb.sql.types.core import TEXT
 
 
-def plan_append(scan: Scan, wanted: Wanted, *, limited: bool) -> Physical:
+def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     """Plan the scan of a hierarchy. Rows have the layout of `scan.table`, with NULL in unused columns. The wanted order
     is requested from each child."""
     assert scan.members is not None
-    pruning = Pruning(scan.table.id, scan.levels, scan.filters)
-    members = tuple(_plan_child(scan, member, wanted, limited) for member in scan.members)
-    rows = [member.rows for member in members] or [1.0]
+    tables, pruning = scan.members, _pruning(context, scan)
+    if pruning is not None and all(isinstance(value, Const) for value in pruning.values):
+        kept = set(pruning.members([value.value for value in pruning.values if isinstance(value, Const)]))
+        tables, pruning = tuple(one for one in tables if one.table.id in kept), None
+    members = tuple(_plan_child(context, scan, member, wanted) for member in tables)
+    count = len(members)
+    if pruning is not None:
+        prune = pruning.members
+        count = int(
+            context.estimator.values.estimate(pruning.values, lambda *values: len(prune(values)), 1.0, 4.0)
+        )
+    read = sorted(members, key=lambda member: -member.rows)[:count]
+    total = sum(context.statistics(member.table).rows for member in tables)
+    context.estimator.add_scan(scan, replace(context.statistics(scan.table), rows=total))
     return AppendRows(
         layout=_layout(scan),
         width=scan.table.next_position,
-        rows=max(rows) if pruning.prunes else sum(rows),
+        nonnull=frozenset.intersection(*(member.nonnull for member in members)) if members else frozenset(),
+        rows=max(1.0, sum(member.rows for member in read)),
+        startup_cost=read[0].startup_cost if read else 0.0,
+        cost=sum(member.cost for member in read),
         table=scan.table,
         members=members,
-        table_ids=tuple(member.table.id for member in scan.members),
-        pruning=pruning if members and pruning.prunes else None,
+        table_ids=tuple(member.table.id for member in tables),
+        pruning=pruning,
     )
+
+
+def _pruning(context: PlanContext, scan: Scan) -> Pruning | None:
+    if not scan.members or context.penalty("partition_pruning"):
+        return None
+    pruning = Pruning(scan.table.id, scan.levels, scan.filters)
+    return pruning if pruning.prunes else None
 
 
 def _layout(scan: Scan) -> dict[int, int]:
     return {col.id: column.position for column, col in zip(scan.table.columns, scan.columns, strict=True)}
 
 
-def _plan_child(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Physical:
+def _plan_child(context: PlanContext, scan: Scan, member: Scan, wanted: Wanted) -> Physical:
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
     later = tuple(f for f in scan.filters if not columns_of(f) or columns_of(f).keys() & {oid.id, stored.id})
@@ -51,16 +73,16 @@ def _plan_child(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Phys
         wait_policy=scan.wait_policy,
         expressions=tuple((col, fold(expr)) for col, expr in member.expressions),
     )
-    below = choose_path(member, wanted, limited=limited)
+    below = AccessPaths(context, member).best(wanted)
     cells = _cells(scan, needed)
     cells[-2] = Const(oid.type, member.table.id)
     if stored.id in needed:
         cells[-1] = Call(
             stored.type, "stored", tuple(_cells(member, _layout(member))), lambda *row: row, strict=False
         )
-    shape: dict[str, Any] = {"layout": layout, "width": len(cells), "rows": below.rows}
-    made = ProjectRows(input=below, exprs=tuple(cells), ordering=below.ordering, fixed=below.fixed, **shape)
-    return FilterRows(input=made, conditions=later, **shape) if later else made
+    fields = above(below, costs.ROW, layout=layout, width=len(cells), nonnull=below.nonnull & needed)
+    made = ProjectRows(exprs=tuple(cells), **fields)
+    return FilterRows(conditions=later, **above(made)) if later else made
 
 
 def _cells(scan: Scan, needed: Collection[int]) -> list[Expr]:

@@ -1,111 +1,117 @@
-"""Decorrelation: a subquery that is correlated only by equalities runs once without them and is probed by key.
+"""Decorrelation: separates a subquery from the conditions that tie it to the outer row.
 
 `EXISTS (SELECT … FROM b WHERE b.k = a.k AND …)` asks for each row of a whether b has its key. Without the equality the
-subquery does not depend on that row, so its result, hashed by `b.k`, serves all rows. The same goes for `x IN (SELECT y
-…)`, whose values are grouped by key.
-
-Only EXISTS and IN are rewritten: they do not care for order, duplicates, or how often the subquery runs.
+subquery does not depend on that row, so it can be one side of a join, or be hashed once for all outer rows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
+from txndb.sql.functions.registry import AGGREGATES
+from txndb.sql.optimizer.conditions import join_pair, may_fail, split
+from txndb.sql.optimizer.properties import has_locks, ids_of
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Call, Col, Expr, Param, columns_of, conjuncts, transform, walk
-from txndb.sql.types.core import INTEGER_OIDS
-
-Pair = tuple[Expr, Expr]
-"""An expression over the subquery's rows, and the expression over the outer row that it must equal."""
+from txndb.sql.plan.expr import Aggregate, Col, Expr, Param, columns_of, conjuncts, transform, walk
 
 
-def decorrelate(node: lo.Apply) -> tuple[lo.Logical, tuple[Pair, ...]] | None:
-    """Return the subplan without its correlated equalities, and those equalities. The new subplan also outputs the
-    columns of their inner sides. Return None if it is uncorrelated, or correlated in any other way."""
-    outer = {index: column for column, index in node.outer}
-    pairs: list[Pair] = []
-    plan = _pull_up_equalities(node.subplan, outer, pairs)
-    return None if plan is None or not pairs else (plan, tuple(pairs))
+class Correlation:
+    """The ties between a subquery and the input of its `Apply`."""
 
+    def __init__(self, node: lo.Apply) -> None:
+        self._outer = {index: column for column, index in node.outer}
+        self._as_set = node.kind in ("exists", "set")
+        self._pulled: list[Expr] = []
 
-def _pull_up_equalities(node: lo.Logical, outer: dict[int, Col], pairs: list[Pair]) -> lo.Logical | None:
-    match node:
-        case lo.Sort() | lo.Distinct(on=()):
-            return _pull_up_equalities(node.inputs()[0], outer, pairs)
-        case lo.Filter():
-            kept = _split(node.conditions, outer, pairs)
-            below = _pull_up_equalities(node.input, outer, pairs)
-            return None if kept is None or below is None else lo.Filter(below.columns, below, kept)
-        case lo.Scan():
-            before = len(pairs)
-            kept = _split(node.filters, outer, pairs)
-            if kept is None or node.lock or node.wait_policy:
-                return None
-            needed = node.needed
-            if needed is not None:
-                needed = needed.union(*(columns_of(inner) for inner, _ in pairs[before:]))
-            return msgspec.structs.replace(node, filters=kept, needed=needed)
-        case lo.Join(kind="INNER"):
-            kept = _split(node.conditions, outer, pairs)
-            left, right = (
-                _pull_up_equalities(node.left, outer, pairs),
-                _pull_up_equalities(node.right, outer, pairs),
-            )
-            if kept is None or left is None or right is None:
-                return None
-            return lo.Join((*left.columns, *right.columns), "INNER", left, right, kept)
-        case lo.Project() if not any(_is_correlated(e, outer) for e in node.exprs):
-            below = _pull_up_equalities(node.input, outer, pairs)
-            if below is None:
-                return None
-            given = {c.id for c in node.columns}
-            keys = {i: c for inner, _ in pairs for i, c in columns_of(inner).items() if i not in given}
-            extra = tuple(c for c in below.columns if c.id in keys)
-            return lo.Project((*node.columns, *extra), below, (*node.exprs, *extra))
-    return None if _is_correlated(node, outer) else node
+    def over_input(self, expr: Expr) -> Expr:
+        """Replace the subquery's parameters with the columns that they stand for."""
+        return transform(expr, lambda node: self._outer.get(node.index) if isinstance(node, Param) else None)
 
-
-def _split(conditions: Sequence[Expr], outer: dict[int, Col], pairs: list[Pair]) -> tuple[Expr, ...] | None:
-    """Move correlated equalities to `pairs` and return the other conditions, or None if one of those is correlated."""
-    kept: list[Expr] = []
-    for condition in conjuncts(*conditions):
-        if not _is_correlated(condition, outer):
-            kept.append(condition)
-            continue
-        pair = _pair(condition, outer)
-        if pair is None:
+    def pull_up(self, plan: lo.Logical) -> tuple[lo.Logical, list[Expr]] | None:
+        """Return a part of the subquery without its correlated conditions, and those as join conditions. The new plan
+        also has the columns that they read. Return None if the part is correlated in any other way."""
+        if lo.is_volatile_plan(plan) or has_locks(plan):
             return None
-        pairs.append(pair)
-    return tuple(kept)
+        self._pulled = []
+        rest = self._visit(plan)
+        if rest is None or lo.outer_params(rest) & self._outer.keys():
+            return None
+        return rest, [self.over_input(condition) for condition in self._pulled]
+
+    def for_join(self, plan: lo.Logical) -> tuple[lo.Logical, list[Expr]] | None:
+        """Like `pull_up`, for a join. That needs an equality, and reads rows that no outer row asks for, so nothing
+        that is evaluated for those may fail."""
+        found = self.pull_up(plan)
+        if found is None or not any(join_pair(condition, ids_of(found[0])) for condition in found[1]):
+            return None
+        own = ids_of(found[0])
+        keys = [side for condition in found[1] for side in join_pair(condition, own) or ()]
+        return None if can_fail(found[0]) or any(map(may_fail, keys[1::2])) else found
+
+    def _visit(self, node: lo.Logical) -> lo.Logical | None:
+        match node:
+            case lo.Sort() | lo.Distinct(on=()) if self._as_set:
+                return self._visit(node.inputs()[0])
+            case lo.Scan():
+                kept = self._keep(node.filters)
+                needed = None if node.needed is None else node.needed.union(self._pulled_columns(node))
+                return replace(node, filters=kept, needed=needed)
+            case lo.Filter():
+                below = self._visit(node.input)
+                return below and lo.Filter(below.columns, below, self._keep(node.conditions))
+            case lo.Barrier():
+                below = self._visit(node.input)
+                return below and node.with_inputs((below,))
+            case lo.Join(kind="INNER"):
+                left, right = self._visit(node.left), self._visit(node.right)
+                return left and right and lo.make_join("INNER", left, right, self._keep(node.conditions))
+            case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
+                left = self._visit(node.left)
+                return left and node.with_inputs((left, node.right))
+            case lo.Project():
+                if (below := self._visit(node.input)) is None:
+                    return None
+                extra = tuple(c for c in self._pulled_columns(below).values() if c not in node.columns)
+                return lo.Project((*node.columns, *extra), below, (*node.exprs, *extra))
+        return node
+
+    def _keep(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
+        """Pull up the correlated conditions, and return the others."""
+        pulled, kept = split(conjuncts(*conditions), self.is_correlated)
+        self._pulled += pulled
+        return tuple(kept)
+
+    def _pulled_columns(self, node: lo.Logical) -> dict[int, Col]:
+        own = ids_of(node)
+        return {i: column for one in self._pulled for i, column in columns_of(one).items() if i in own}
+
+    def is_correlated(self, expr: Expr) -> bool:
+        """Whether the expression reads the outer row."""
+        return any(isinstance(node, Param) and node.index in self._outer for node in walk(expr))
 
 
-def _pair(condition: Expr, outer: dict[int, Col]) -> Pair | None:
-    if not (isinstance(condition, Call) and condition.operator and condition.name == "="):
-        return None
-    a, b = condition.args
-    if _is_correlated(a, outer):
-        a, b = b, a
-    same = a.type.oid == b.type.oid or {a.type.oid, b.type.oid} <= INTEGER_OIDS
-    if (
-        _is_correlated(a, outer)
-        or columns_of(b)
-        or not columns_of(a)
-        or not same
-        or a.type.kind == "interval"
-    ):
-        return None
-    return a, transform(b, lambda e: outer.get(e.index) if isinstance(e, Param) else None)
-
-
-def _is_correlated(part: Any, outer: dict[int, Col]) -> bool:
-    """Whether an expression, or anything in an operator and below it, reads the outer row."""
-    if isinstance(part, Expr):
-        return any(isinstance(e, Param) and e.index in outer for e in walk(part))
-    if isinstance(part, tuple):
-        return any(_is_correlated(item, outer) for item in part)
-    if isinstance(part, lo.Logical | lo.SortItem):
-        return any(_is_correlated(getattr(part, field), outer) for field in part.__struct_fields__)
+def can_fail(plan: lo.Logical) -> bool:
+    """Whether some row may make the plan raise an error."""
+    for node in lo.walk_plan(plan):
+        if isinstance(node, lo.FunctionScan | lo.Recursive) or (
+            isinstance(node, lo.Apply) and node.kind == "scalar"
+        ):
+            return True
+        exprs = list(lo.exprs_of(node))
+        if isinstance(node, lo.Aggregation):
+            if not all(map(is_simple_aggregate, node.aggregates)):
+                return True
+            exprs = [*node.keys, *(arg for aggregate in node.aggregates for arg in aggregate.children())]
+        if any(map(may_fail, exprs)):
+            return True
     return False
+
+
+def is_simple_aggregate(call: Aggregate) -> bool:
+    """Whether it is a built-in aggregate that cannot fail, and gives NULL for no rows unless it is count."""
+    if call.name in ("sum", "avg") and call.type.kind not in ("int", "decimal"):
+        return False
+    names = ("count", "sum", "avg", "min", "max", "bool_and", "bool_or", "every")
+    return call.name in names and any(call.spec.step is one.step for one in AGGREGATES[call.name])

@@ -121,7 +121,7 @@ def _list(exprs: Iterable[Expr]) -> str:
 
 
 def _constant(expr: Const) -> str:
-    if expr.value is None:
+    if expr.value is None or expr.value is ph.OPEN_BOUND:
         return "NULL"
     text = format_text(expr.type, expr.value)
     if expr.type.kind in ("int", "decimal", "float", "bool") and expr.type.category in "NB":
@@ -245,7 +245,13 @@ def _sort_keys(node: ph.SortRows) -> str:
 def _scan(node: ph.IndexScan) -> tuple[str, list[str]]:
     bounds = node.bounds
     names = [node.table.column_at(p).name for p in node.index.columns]
-    forms = {"equal": "{} = {}", "list": "{} IN ({})", "array": "{} = ANY ({})"}
+    forms = {
+        "equal": "{} = {}",
+        "list": "{} IN ({})",
+        "array": "{} = ANY ({})",
+        "null": "{} IS NULL",
+        "skip": "{} SKIP",
+    }
     conditions = [
         forms[p.kind].format(n, _list(p.values)) for n, p in zip(names, bounds.prefix, strict=False)
     ]

@@ -31,16 +31,20 @@ _WIDENING: Final = {
 
 
 def is_leakproof(expr: Expr) -> bool:
+    """Whether no part of the expression can fail or have a side effect."""
+    return is_harmless(expr) and all(map(is_leakproof, expr.children()))
+
+
+def is_harmless(expr: Expr) -> bool:
+    """Like `is_leakproof`, but without regard to the arguments."""
     match expr:
         case Col() | Const() | Param() | And() | Or() | Not() | IsTest() | InList():
-            harmless = True
+            return True
         case MakeArray():
-            harmless = all(item.type.kind != "array" for item in expr.items)
+            return all(item.type.kind != "array" for item in expr.items)
         case Call(cast=True):
-            harmless = expr.source == "{0}" or (expr.name in _WIDENING and expr.type.typmod < 0)
-        case _:
-            harmless = _compares(expr)
-    return harmless and all(map(is_leakproof, expr.children()))
+            return expr.source == "{0}" or (expr.name in _WIDENING and expr.type.typmod < 0)
+    return _compares(expr)
 
 
 def _compares(expr: Expr) -> bool:

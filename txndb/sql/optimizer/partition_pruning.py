@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from txndb.sql.catalog.partition_bounds import PartitionBounds
-from txndb.sql.optimizer.access_paths import COMMUTED, strip_widening
+from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of

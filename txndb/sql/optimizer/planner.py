@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -21,19 +22,21 @@ from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.optimizer.physical_planner import choose, compact
-from txndb.sql.optimizer.rules import RULES
+from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, above, compact
+from txndb.sql.optimizer.custom_plans import PlanChoices
+from txndb.sql.optimizer.physical_planner import PhysicalPlanner
+from txndb.sql.optimizer.rules import rewrite
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
-from txndb.sql.plan.expr import Call, Col, Const, Expr
-from txndb.sql.plan.logical import Logical, Scan
+from txndb.sql.plan.expr import Call, Col, Const, Expr, columns_of
+from txndb.sql.plan.logical import Apply, ClaimRows, Logical, Scan, project, transform_up, walk_plan
 from txndb.sql.plan.physical import (
-    ClaimedRows,
     ConflictClause,
     ConstantRows,
     DeletePlan,
     IndexScan,
+    InheritancePlan,
     InsertPlan,
     OutputColumn,
     Physical,
@@ -44,17 +47,18 @@ from txndb.sql.plan.physical import (
 )
 from txndb.sql.types.core import TEXT
 
-Trace = Callable[[str, Logical], None]
 _LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
 
 
-def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
-    """Apply all rewrite rules in order. `trace` is called with the plan after each."""
-    for rule in RULES:
-        plan = rule(plan)
-        if trace is not None:
-            trace(rule.__name__, plan)
-    return plan
+class Rewritten(msgspec.Struct, frozen=True):
+    """A statement, or a data-modifying CTE, after binding and the rewrite rules."""
+
+    root: Callable[[PhysicalPlanner], Root]
+    output: tuple[OutputColumn, ...] | None
+    kind: str
+    locks: bool = False
+    as_of: ast.Expr | None = None
+    procedure: object = None
 
 
 def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
@@ -65,15 +69,18 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         node = st.variables.prepared(st, node)
     body = node.body if isinstance(node, ast.Query) else None
     _refuse_nested_as_of(node, body if isinstance(body, ast.Select) else None)
-    st.plan_modifying_cte = partial(_plan_modification, st)
-    plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_modification(st, node)
+    st.plan_modifying_cte = partial(_bind_modification, st)
+    bound = _bind_query(st, node) if isinstance(node, ast.Query) else _bind_modification(st, node)
     read = len(st.changes)
     check_unreferenced_ctes(QueryBinder(st))
     if to_run:
         st.required_privileges.check_all()
-    if st.changes:
-        changes = tuple((change.number, change.plan.root) for change in st.changes)
-        plan = msgspec.structs.replace(plan, changes=changes, locks=True, changes_read=read)
+    changes = [(change.number, change.plan) for change in st.changes]
+    context = PlanContext(st.info, st.context, locking=bound.locks or bool(changes))
+    choose = partial(_choose, bound, changes, st.outer_count)
+    plan = Plan(
+        **choose(context), output=bound.output, kind=bound.kind, as_of=bound.as_of, procedure=bound.procedure
+    )
     if st.all_typed and None in st.param_types:
         number = st.param_types.index(None) + 1
         raise sql_error("42P18", f"could not determine data type of parameter ${number}")
@@ -87,8 +94,10 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
     ]
     if isinstance(plan.root, InsertPlan) and has_side_effects(plan.root.returning or ()):
         st.calls = st.may_write = True  # RETURNING currval() must run between two rows' defaults
-    return msgspec.structs.replace(
+    plan = msgspec.structs.replace(
         plan,
+        locks=context.locking,
+        changes_read=read,
         calls=st.calls or len(set(targets)) < len(targets),  # two changes may hit the same row
         may_write=st.may_write,
         has_effects=st.has_effects,
@@ -97,6 +106,22 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         outer_count=st.outer_count,
         wants_constants=any(map(_wants_constants, roots)),
     )
+    if not context.has_choices:
+        return plan
+    choices = PlanChoices(lambda other: msgspec.structs.replace(plan, **choose(other)), context)
+    return msgspec.structs.replace(plan, choices=choices)
+
+
+def _choose(
+    main: Rewritten, changes: list[tuple[int, Rewritten]], outer_count: int, context: PlanContext
+) -> dict[str, Any]:
+    """Return the fields of a plan that depend on estimates."""
+    context.outer_count = outer_count
+    planner = PhysicalPlanner(context)
+    return {
+        "root": main.root(planner),
+        "changes": tuple((number, one.root(planner)) for number, one in changes),
+    }
 
 
 def _wants_constants(node: Root) -> bool:
@@ -110,7 +135,7 @@ def _wants_constants(node: Root) -> bool:
     return any(map(_wants_constants, node.inputs()))
 
 
-def _plan_modification(st: BindContext, node: ast.Statement) -> Plan:
+def _bind_modification(st: BindContext, node: ast.Statement) -> Rewritten:
     binder = DmlBinder(st)
     match node:
         case ast.Insert():
@@ -122,18 +147,18 @@ def _plan_modification(st: BindContext, node: ast.Statement) -> Plan:
         case ast.Merge():
             bound = bind_merge(binder, node)
         case CallProcedure():
-            return _plan_call(st, node)
+            return _bind_call(st, node)
         case _:
             raise FeatureNotSupportedError(f"{type(node).__name__} cannot be planned", position=node.pos)
-    return _plan_dml(st, with_privilege_checks(binder, bound))
+    return _rewrite_dml(st, with_privilege_checks(binder, bound))
 
 
-def _plan_call(st: BindContext, node: CallProcedure) -> Plan:
+def _bind_call(st: BindContext, node: CallProcedure) -> Rewritten:
     call = bind_routine(ExprBinder(st, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True)
     assert isinstance(call, Call)
     root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
     output = tuple(OutputColumn(*field) for field in call.type.fields)
-    return Plan(root=root, output=output or None, kind="CALL", procedure=call.fn)
+    return Rewritten(lambda _: root, output or None, "CALL", procedure=call.fn)
 
 
 def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
@@ -153,35 +178,27 @@ def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
             _refuse_nested_as_of(item, top)
 
 
-def _plan_query(st: BindContext, node: ast.Query) -> Plan:
+def _bind_query(st: BindContext, node: ast.Query) -> Rewritten:
     if isinstance(node.body, ast.Select) and len(node.body.targets) > TARGETS_MAX:
         raise too_many_targets()
     logical, names = QueryBinder(st).bind_query(node, Scope())
     columns = logical.columns
     if len(columns) > TARGETS_MAX:
         raise too_many_targets()
-    physical = choose(rewrite(logical))
-    output = output_columns(st, names, columns)
+    logical = rewrite(logical, st.info.planner_settings.disabled_rules)
+    locks = any(
+        isinstance(one, ClaimRows) or (isinstance(one, Scan) and one.lock) for one in walk_plan(logical)
+    )
     as_of = node.body.as_of if isinstance(node.body, ast.Select) else None
-    return Plan(
-        root=physical,
-        output=output,
-        slots=tuple(physical.layout[c.id] for c in columns),
-        kind="SELECT",
-        locks=_locks(physical),
-        as_of=as_of,
+    output = output_columns(st, names, columns)
+    return Rewritten(
+        lambda planner: compact(planner.choose(logical, ALL_ROWS), columns), output, "SELECT", locks, as_of
     )
 
 
 def too_many_targets() -> SqlError:
     """Return the error for a result with too many columns."""
     return sql_error("54011", f"target lists can have at most {TARGETS_MAX} entries")
-
-
-def _locks(node: Physical) -> bool:
-    if isinstance(node, ClaimedRows) or (isinstance(node, IndexScan) and node.lock):
-        return True
-    return any(_locks(child) for child in node.inputs())
 
 
 def output_columns(st: BindContext, names: list[str], exprs: tuple[Expr, ...]) -> tuple[OutputColumn, ...]:
@@ -194,46 +211,76 @@ def output_columns(st: BindContext, names: list[str], exprs: tuple[Expr, ...]) -
     return tuple(made)
 
 
-def _plan_dml(st: BindContext, bound: BoundDml) -> Plan:
-    columns = bound.input.columns
-    logical = rewrite(bound.input) if bound.kind == "INSERT" else _rewrite_target(bound)
-    physical = choose(logical)
+def _rewrite_dml(st: BindContext, bound: BoundDml) -> Rewritten:
+    rows = bound.input if bound.kind == "INSERT" else _without_unread_subqueries(bound)
+    logical = rewrite(rows, st.info.planner_settings.disabled_rules)
+    if bound.kind != "INSERT":
+        logical = transform_up(logical, partial(_with_whole_rows, bound.columns))
+    inheritance = bind_child_tables(st, bound) if is_append_rel(bound.table) else None
+    output = None if bound.returning is None else output_columns(st, list(bound.names), bound.returning)
+    return Rewritten(
+        partial(_dml_root, bound, logical, rows.columns, inheritance), output, bound.kind, locks=True
+    )
+
+
+def _without_unread_subqueries(bound: BoundDml) -> Logical:
+    """Drop the results of the subqueries of WHERE from the input, so that rules may turn those into joins."""
+    tests = {
+        one.columns[-1].id
+        for one in walk_plan(bound.input)
+        if isinstance(one, Apply) and one.kind in ("exists", "set")
+    }
+    if not tests:
+        return bound.input
+    pairs = (*bound.assignments, *bound.views, *(pair for action in bound.actions for pair in action.values))
+    exprs = (
+        *(expr for _, expr in pairs),
+        *(bound.returning or ()),
+        *(c for a in bound.actions for c in a.conditions),
+    )
+    unread = tests.difference(*map(columns_of, exprs))
+    return project(bound.input, [column for column in bound.input.columns if column.id not in unread])
+
+
+def _with_whole_rows(target: tuple[Col, ...], node: Logical) -> Logical:
+    """Make the scan of the target table read all columns."""
+    return (
+        msgspec.structs.replace(node, needed=None)
+        if isinstance(node, Scan) and node.columns == target
+        else node
+    )
+
+
+def _dml_root(
+    bound: BoundDml,
+    logical: Logical,
+    columns: tuple[Col, ...],
+    inheritance: InheritancePlan | None,
+    planner: PhysicalPlanner,
+) -> Root:
+    physical = planner.choose(logical, ALL_ROWS)
     layout = {col.id: c.position for c, col in zip(bound.table.columns, bound.columns, strict=True)}
-    root: Root
+    shared: dict[str, Any] = {
+        "table": bound.table,
+        "layout": layout,
+        "returning": bound.returning,
+        "inheritance": inheritance,
+    }
+    checks: dict[str, Any] = {"checks": bound.checks, "generated": bound.generated, "views": bound.views}
     if bound.kind == "INSERT":
-        root = InsertPlan(
-            table=bound.table,
-            source=compact(physical, columns),
-            layout=layout,
-            checks=bound.checks,
-            generated=bound.generated,
-            conflict=_conflict(bound, layout),
-            views=bound.views,
-            returning=bound.returning,
+        return InsertPlan(
+            source=compact(physical, columns), conflict=_conflict(bound, layout), **shared, **checks
         )
-    else:
-        if any(physical.layout.get(col) != position for col, position in layout.items()) or bound.actions:
-            physical = _target_first(physical, columns, layout, bound.table.next_position)
-        if bound.kind != "DELETE":
-            root = UpdatePlan(
-                table=bound.table,
-                input=physical,
-                layout=layout,
-                actions=bound.actions,
-                views=bound.views,
-                assignments=tuple((p, fold(e)) for p, e in bound.assignments),
-                checks=bound.checks,
-                generated=bound.generated,
-                returning=bound.returning,
-            )
-        else:
-            root = DeletePlan(table=bound.table, input=physical, layout=layout, returning=bound.returning)
-    if is_append_rel(bound.table):
-        root = msgspec.structs.replace(root, inheritance=bind_child_tables(st, bound))
-    output = None
-    if bound.returning is not None:
-        output = output_columns(st, list(bound.names), bound.returning)
-    return Plan(root=root, output=output, slots=tuple(range(len(output or ()))), kind=bound.kind, locks=True)
+    width = bound.table.next_position
+    is_in_place = physical.width >= width and all(
+        physical.layout.get(col) == at for col, at in layout.items()
+    )
+    if bound.actions or not is_in_place or isinstance(physical, ProjectRows):
+        physical = _target_first(physical, columns, layout, width)
+    if bound.kind == "DELETE":
+        return DeletePlan(input=physical, **shared)
+    assignments = tuple((position, fold(expr)) for position, expr in bound.assignments)
+    return UpdatePlan(input=physical, actions=bound.actions, assignments=assignments, **shared, **checks)
 
 
 def _target_first(below: Physical, columns: tuple[Col, ...], layout: dict[int, int], width: int) -> Physical:
@@ -242,22 +289,7 @@ def _target_first(below: Physical, columns: tuple[Col, ...], layout: dict[int, i
     exprs = [stored.get(position, Const(TEXT, None)) for position in range(width)]
     exprs += [col for col in columns if col.id not in layout]
     slots = {col.id: slot for slot, col in enumerate(exprs) if isinstance(col, Col)}
-    return ProjectRows(layout=slots, width=len(exprs), rows=below.rows, input=below, exprs=tuple(exprs))
-
-
-def _rewrite_target(bound: BoundDml) -> Logical:
-    """Rewrite the input of a DML statement without pruning any column of its target table."""
-    plan = rewrite(bound.input)
-    return _keep_all(plan, bound.columns)
-
-
-def _keep_all(plan: Logical, columns: tuple[Col, ...]) -> Logical:
-    if isinstance(plan, Scan):
-        return msgspec.structs.replace(plan, needed=None) if plan.columns == columns else plan
-    inputs = plan.inputs()
-    if not inputs:
-        return plan
-    return plan.with_inputs((_keep_all(inputs[0], columns), *inputs[1:]))
+    return ProjectRows(exprs=tuple(exprs), **above(below, layout=slots, width=len(exprs)))
 
 
 def _conflict(bound: BoundDml, layout: dict[int, int]) -> ConflictClause | None:

@@ -244,8 +244,8 @@ class _Scan:
             literal = Lifted("unknown", text.replace("''", "'") if "''" in text else text, start + 1, end)
         else:
             kind, numeric = _number(found[3])
-            if not kind:
-                return
+            if not kind or (before == "limit" and found[3] == "1"):
+                return  # rewrite rules rely on knowing that a subquery has at most one row
             literal = Lifted(kind, numeric, start + 1, end)
         always_safe = self.section in _OPEN_WHEN_COMPARED and _SELECT_LIST.isdisjoint(self.stack)
         self.lifted.append((always_safe, literal))

@@ -5,7 +5,7 @@ Every operator states its output columns in order. A column keeps its id from wh
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -14,7 +14,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.virtual import VirtualTable
-from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall, is_volatile
+from txndb.sql.plan.expr import OUTER_PARAM, Aggregate, Col, Expr, Param, WindowCall, is_volatile, walk
 from txndb.txn.api import Lock
 
 JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL", "SEMI", "ANTI"]
@@ -79,10 +79,6 @@ class Scan(Logical, frozen=True, eq=False):
     members: tuple[Scan, ...] | None = None
     """The child scans, if `table` describes a whole hierarchy. Columns of the same name share one id."""
     levels: dict[int, PartitionLevel] = {}
-    probes: tuple[int, ...] = ()
-    """Spare parameters, through which a join may pass the columns of its other side to the child scans."""
-    guarded: bool = False
-    """Whether the filters come from a security barrier (`Barrier`)."""
 
 
 class VirtualScan(Logical, frozen=True, eq=False):
@@ -119,13 +115,24 @@ class Filter(_Passing, frozen=True, eq=False):
 
 class Barrier(_Passing, frozen=True, eq=False):
     """A security barrier above the rows that policies or a view let a role see. No condition that could leak a row
-    moves below it. `rules.push_filters` removes it once the conditions are placed."""
+    moves below it. Joins are not reordered across it."""
 
 
 class Project(_Unary, frozen=True, eq=False):
     """One output column per expression."""
 
     exprs: tuple[Expr, ...]
+
+    def definitions(self) -> dict[int, Expr]:
+        """Return the expression of each column, by its id."""
+        return {column.id: expr for column, expr in zip(self.columns, self.exprs, strict=True)}
+
+
+def project(below: Logical, columns: Sequence[Col], computed: Mapping[int, Expr] | None = None) -> Project:
+    """Return a projection to these columns. Those that `computed` does not define pass through."""
+    return Project(
+        tuple(columns), below, tuple((computed or {}).get(column.id, column) for column in columns)
+    )
 
 
 class Join(Logical, frozen=True, eq=False):
@@ -136,19 +143,23 @@ class Join(Logical, frozen=True, eq=False):
     left: Logical
     right: Logical
     conditions: tuple[Expr, ...]
+    keeps_order: bool = False
+    """Whether the rows must stay in the order of the left input, as they did before a rule made this join."""
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.left, self.right)
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         left, right = inputs
-        return make_join(self.kind, left, right, self.conditions)
+        return make_join(self.kind, left, right, self.conditions, keeps_order=self.keeps_order)
 
 
-def make_join(kind: JoinKind, left: Logical, right: Logical, conditions: Sequence[Expr]) -> Join:
+def make_join(
+    kind: JoinKind, left: Logical, right: Logical, conditions: Sequence[Expr], *, keeps_order: bool = False
+) -> Join:
     """Return a join with the columns that its kind implies."""
     columns = left.columns if kind in ("SEMI", "ANTI") else (*left.columns, *right.columns)
-    return Join(columns, kind, left, right, tuple(conditions))
+    return Join(columns, kind, left, right, tuple(conditions), keeps_order)
 
 
 class Aggregation(_Unary, frozen=True, eq=False):
@@ -248,7 +259,7 @@ class Apply(Logical, frozen=True, eq=False):
 
 
 class Shared(_Unary, frozen=True, eq=False):
-    """A volatile CTE. The references with the same `number` share its rows, which the first one to run computes."""
+    """A materialized CTE. The references with the same `number` share its rows, which the first one to run computes."""
 
     number: int
 
@@ -305,22 +316,68 @@ def set_operation(
     return SetOp(columns, op, every, left, right)
 
 
+def walk_plan(plan: Logical) -> Iterator[Logical]:
+    """Yield the operator and all below it."""
+    stack = [plan]
+    while stack:
+        yield_point()
+        node = stack.pop()
+        yield node
+        stack.extend(node.inputs())
+
+
+def exprs_of(node: Logical) -> Iterator[Expr]:
+    """Yield the expressions that the operator itself evaluates."""
+    match node:
+        case Scan():
+            yield from node.filters
+        case Filter() | Join():
+            yield from node.conditions
+        case Project():
+            yield from node.exprs
+        case FunctionScan():
+            yield from node.args
+        case ValuesRows():
+            yield from (expr for row in node.rows for expr in row)
+        case Aggregation():
+            yield from (*node.keys, *node.aggregates)
+        case Window():
+            yield from node.calls
+            yield from (
+                e for call in node.calls for e in (call.frame.first, call.frame.last) if e is not None
+            )
+        case Sort():
+            yield from (item.expr for item in node.items)
+        case Limit():
+            yield from (expr for expr in (node.limit, node.offset) if expr is not None)
+        case Distinct():
+            yield from node.on or node.columns
+        case Apply():
+            yield from (column for column, _ in node.outer)
+        case ClaimRows():
+            yield from (column for target in node.targets for column in target.key)
+
+
+def outer_params(plan: Logical) -> set[int]:
+    """Return the parameters for outer columns that a plan reads, and that none of its own operators sets."""
+    read: set[int] = set()
+    given: set[int | None] = set()
+    for node in walk_plan(plan):
+        for part in (part for expr in exprs_of(node) for part in walk(expr)):
+            if isinstance(part, Param) and part.index >= OUTER_PARAM:
+                read.add(part.index)
+        if isinstance(node, Apply):
+            given.update((node.param, *(index for _, index in node.outer)))
+    return read - given
+
+
 def is_volatile_plan(plan: Logical) -> bool:
     """Whether running the plan twice on the same data may give different rows."""
     if isinstance(plan, Shared):
         return False
     if isinstance(plan, ClaimRows):  # other transactions take and release locks meanwhile
         return True
-    own = [getattr(plan, field) for field in plan.__struct_fields__]
-    return any(map(_holds_volatile, own)) or any(map(is_volatile_plan, plan.inputs()))
-
-
-def _holds_volatile(part: object) -> bool:
-    if isinstance(part, tuple):
-        return any(map(_holds_volatile, part))
-    if isinstance(part, SortItem):
-        return is_volatile(part.expr)
-    return isinstance(part, Expr) and is_volatile(part)
+    return any(map(is_volatile, exprs_of(plan))) or any(map(is_volatile_plan, plan.inputs()))
 
 
 def transform_up(plan: Logical, fn: Callable[[Logical], Logical]) -> Logical:

@@ -20,7 +20,7 @@ from txndb.txn.api import Lock
 
 
 class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
-    """Base of physical operators. `ordering` is what the rows are known to be sorted by."""
+    """Base of physical operators."""
 
     layout: dict[int, int]
     width: int
@@ -31,7 +31,7 @@ class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     cost: float = 0.0
     """The estimated microseconds of work before the first row, and for all rows. Both include the inputs."""
     ordering: tuple[tuple[int, bool], ...] = ()
-    """(column id, descending), NULLs last ascending and first descending."""
+    """The leading part of the order that the consumer has asked for (`optimizer.context.Wanted`) that the rows have."""
     fixed: frozenset[int] = frozenset()
     """Columns with one value in all rows."""
 
@@ -53,6 +53,10 @@ class _Binary(Physical, frozen=True, eq=False, kw_only=True):
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.left, self.right)
+
+
+OPEN_BOUND: Final = object()
+"""A value of a bound that excludes nothing but NULL."""
 
 
 class KeyPart(msgspec.Struct, frozen=True):
@@ -449,13 +453,13 @@ Root = Physical | ModifyPlan
 
 
 class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
-    """A planned statement."""
+    """A planned statement. The rows of a query's root hold exactly its output columns."""
 
     root: Root
     output: tuple[OutputColumn, ...] | None
     """The result columns, or None if no rows are returned."""
-    slots: tuple[int, ...] = ()
-    """Where the output columns are in the root's rows."""
+    choices: object = None
+    """The means to plan again (`custom_plans.PlanChoices`), if other values or statistics might change the plan."""
     param_types: tuple[SqlType, ...] = ()
     outer_count: int = 0
     kind: str = "SELECT"

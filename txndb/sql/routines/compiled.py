@@ -44,7 +44,7 @@ def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
     match plan.root:
         case ProjectRows(input=ConstantRows(exprs=((),)), exprs=(expr,)) | ConstantRows(exprs=((expr,),)):
             subqueries = any(isinstance(e, Call) and isinstance(e.fn, InlineQuery) for e in walk(expr))
-            if plan.slots == (0,) and not plan.changes and not subqueries:
+            if not plan.changes and not subqueries:
                 return row_tuple(Codegen({}, len(plan.param_types)), (expr,))
     return None
 

@@ -18,6 +18,7 @@ from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import row_type_of, use_type
 from txndb.sql.catalog.snapshot import CacheInputs
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, row_condition
 from txndb.sql.executor.context import ExecContext
@@ -25,9 +26,10 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import Apply
 from txndb.sql.executor.routine_runtime import TriggerEvent
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
-from txndb.sql.optimizer.physical_planner import choose, compact
-from txndb.sql.optimizer.planner import rewrite
+from txndb.sql.optimizer.context import PlanContext
+from txndb.sql.optimizer.physical_planner import PhysicalPlanner
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
+from txndb.sql.optimizer.rules import rewrite
 from txndb.sql.parse.routinetree import Do
 from txndb.sql.plan.expr import OUTER_PARAM, columns_of
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
@@ -90,7 +92,9 @@ class Routines:
         x, _, known = self._running()
         count = len(query.param_types)
         if query.inputs is None or not query.inputs.unchanged_in(x.catalog):
-            plan = compact(choose(rewrite(query.plan)), query.plan.columns)
+            context = PlanContext(session_of(x.env).info, x.env, locking=x.view is x.txn)
+            context.outer_count = len(params) - count
+            plan = PhysicalPlanner(context).plan(rewrite(query.plan, context.settings.disabled_rules))
             recording = x.catalog.recording(set())
             rows = Builder(recording, count).root(plan)
             slots = [count + at - OUTER_PARAM for at in query.outer]

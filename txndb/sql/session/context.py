@@ -16,6 +16,7 @@ from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
+from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
@@ -97,6 +98,7 @@ class SessionContext:
         self.parameters |= settings.reported()
         self.parameters["server_version"] = self.services.server_version
         self.identity.take_settings()
+        self.functions.info.planner_settings = planner_settings(settings.get)
         self.parameters["session_authorization"] = self.identity.session_user.name
         self.parameters["is_superuser"] = "on" if self.identity.outer_user.superuser else "off"
         self.waits = Timeouts(settings)

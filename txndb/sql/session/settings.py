@@ -9,6 +9,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
 from txndb.sql.catalog.without_effect import warning
+from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
 from txndb.sql.types.search.words import CONFIGURATIONS
@@ -71,6 +72,10 @@ def _search_configuration(value: str) -> str:
     return f"pg_catalog.{name}"
 
 
+def _rule_names(value: str) -> str | None:
+    return value if set(value.replace(",", " ").split()) <= set(OPTIONAL_RULES) else None
+
+
 _LOCALES: Final = ("lc_messages", "lc_monetary", "lc_numeric", "lc_time")
 _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "client_encoding": _encoding,
@@ -80,6 +85,7 @@ _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
     "password_encryption": lambda _: "scram-sha-256",
     "timezone": _zone,
+    "txndb.disabled_rules": _rule_names,
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),
 }
 """The checks that a parameter's type does not express. Each returns the value to store, or None if it is invalid."""

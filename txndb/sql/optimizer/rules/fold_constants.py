@@ -4,9 +4,6 @@ long `a = 1 OR a = 2 OR …` becomes `a IN (1, 2, …)`, which is hashed and can
 A call that raises an error is left unfolded, because it may never be reached (CASE, empty tables).
 
     SELECT * FROM emp WHERE id = 1 + 2
-
-    Point Get on emp
-      Bounds: id = 3
 """
 
 from __future__ import annotations

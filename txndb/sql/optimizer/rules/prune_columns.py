@@ -3,11 +3,6 @@
 Projections also drop unused expressions, unless they are volatile. Here the index on (dept, salary) covers the query:
 
     SELECT id, salary FROM emp WHERE dept = 3 AND salary > 100
-
-    Project
-      Output: id, salary
-      -> Index Only Scan on emp using emp_dept
-           Bounds: dept = 3 AND salary > 100
 """
 
 from __future__ import annotations
@@ -20,18 +15,13 @@ from txndb.sql.plan.expr import Expr, columns_of, is_volatile
 from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
-    ClaimRows,
-    Distinct,
-    Filter,
-    Join,
     Logical,
     Project,
     Recursive,
     Scan,
     SetOp,
     Shared,
-    Sort,
-    Window,
+    exprs_of,
     is_volatile_plan,
 )
 
@@ -51,23 +41,8 @@ def _prune(node: Logical, needed: set[int]) -> Logical:
             return msgspec.structs.replace(node, needed=frozenset(needed & {c.id for c in node.columns}))
         case Project():
             return _project(node, needed)
-        case Filter():
-            return node.with_inputs((_prune(node.input, needed | _used(node.conditions)),))
-        case Join():
-            below = needed | _used(node.conditions)
-            return node.with_inputs((_prune(node.left, below), _prune(node.right, below)))
         case Aggregation():
-            return node.with_inputs((_prune(node.input, _used((*node.keys, *node.aggregates))),))
-        case ClaimRows():
-            keys = {column.id for target in node.targets for column in target.key}
-            return node.with_inputs((_prune(node.input, needed | keys),))
-        case Window():
-            return node.with_inputs((_prune(node.input, needed | _used(node.calls)),))
-        case Sort():
-            return node.with_inputs((_prune(node.input, needed | _used(i.expr for i in node.items)),))
-        case Distinct():
-            kept = needed | (_used(node.on) if node.on else {c.id for c in node.columns})
-            return node.with_inputs((_prune(node.input, kept),))
+            return node.with_inputs((_prune(node.input, _used(exprs_of(node))),))
         case SetOp() | Shared() | Recursive():
             return node.with_inputs(tuple(_prune(i, {c.id for c in i.columns}) for i in node.inputs()))
         case Apply() if _is_unread(node, needed):
@@ -79,8 +54,8 @@ def _prune(node: Logical, needed: set[int]) -> Logical:
                 read &= needed
             subplan = _prune(node.subplan, read)
             return node.with_inputs((_prune(node.input, needed | outer), subplan))
-    inputs = node.inputs()
-    return node.with_inputs(tuple(_prune(i, needed) for i in inputs)) if inputs else node
+    below = needed | _used(exprs_of(node))
+    return node.with_inputs(tuple(_prune(one, below) for one in node.inputs()))
 
 
 def _project(node: Project, needed: set[int]) -> Logical:

@@ -1,27 +1,23 @@
 """Predicate pushdown: every condition moves as close to the rows as its columns allow.
 
-A condition moves through projections (by substitution, if nothing volatile is involved), to the sides of joins, below
-subqueries that it does not use or that have one value for all rows, and below grouping if it uses only the keys. It
-ends in a scan, where it selects the access path or is evaluated at the leaseholder. It never moves below LIMIT or
-DISTINCT ON, or to the nullable side of an outer join. Only leakproof conditions move below a security barrier.
+A condition moves through projections (by substitution, if nothing volatile is involved), to the sides of joins, into
+the branches of set operations, and below subqueries that it does not use or that have one value for all rows. It moves
+below grouping, DISTINCT ON and windows if it uses only their keys. It ends in a scan, where it selects the access path
+or is evaluated at the leaseholder. It never moves below LIMIT, or to the nullable side of an outer join. Only leakproof
+conditions move below a security barrier.
 
     SELECT * FROM (SELECT id, dept + 1 AS n FROM emp) x WHERE n > 3 AND id = 4
-
-    Project
-      Output: id, (dept + 1)
-      -> Point Get on emp
-           Bounds: id = 4
-           Filter: ((dept + 1) > 3)
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Collection, Sequence
 
 import msgspec
 
-from txndb.sql.optimizer.leakproof import computed_bound, is_leakproof
-from txndb.sql.plan.expr import Call, Col, Const, Expr, Param, columns_of, conjuncts, is_volatile, transform
+from txndb.sql.optimizer.conditions import may_fail, split, substitute
+from txndb.sql.optimizer.leakproof import computed_bound, is_harmless, is_leakproof
+from txndb.sql.plan.expr import Call, Col, Const, Expr, Param, columns_of, conjuncts, is_volatile
 from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
@@ -32,23 +28,20 @@ from txndb.sql.plan.logical import (
     Logical,
     Project,
     Scan,
+    SetOp,
     Sort,
     Window,
-    is_volatile_plan,
+    exprs_of,
     transform_up,
+    walk_plan,
 )
+from txndb.sql.types import group_key
 from txndb.sql.types.core import BOOL
 
 
 def push_filters(plan: Logical) -> Logical:
-    """Push all conditions down, and then remove the security barriers."""
-    return transform_up(transform_up(plan, _visit), _without_barrier)
-
-
-def _without_barrier(node: Logical) -> Logical:
-    if not isinstance(node, Barrier):
-        return node
-    return msgspec.structs.replace(node.input, guarded=True) if isinstance(node.input, Scan) else node.input
+    """Push all conditions down."""
+    return transform_up(plan, _visit)
 
 
 def _barrier(node: Barrier, conditions: list[Expr]) -> Logical:
@@ -63,7 +56,7 @@ def _barrier(node: Barrier, conditions: list[Expr]) -> Logical:
             down.append(condition)
         else:
             stay.append(condition)
-    return _filter(_filter(node.with_inputs((push(node.input, down),)), first), stay)
+    return filtered(filtered(node.with_inputs((push(node.input, down),)), first), stay)
 
 
 def _visit(node: Logical) -> Logical:
@@ -74,18 +67,10 @@ def _visit(node: Logical) -> Logical:
     return node
 
 
-def _filter(node: Logical, conditions: list[Expr]) -> Logical:
+def filtered(node: Logical, conditions: list[Expr]) -> Logical:
+    """Apply the conditions directly above an operator."""
     conditions = [c for c in conditions if not (isinstance(c, Const) and c.value is True)]
     return Filter(node.columns, node, tuple(conditions)) if conditions else node
-
-
-def _split(conditions: list[Expr], test: Callable[[Expr], bool]) -> tuple[list[Expr], list[Expr]]:
-    """Return the conditions that pass the test, and the others."""
-    passed: list[Expr] = []
-    others: list[Expr] = []
-    for condition in conditions:
-        (passed if test(condition) else others).append(condition)
-    return passed, others
 
 
 def push(node: Logical, conditions: list[Expr]) -> Logical:
@@ -94,8 +79,8 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
         return node
     match node:
         case Scan():
-            down, stay = _split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
-            return _filter(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
+            down, stay = split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
+            return filtered(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
         case Filter():
             return push(node.input, [*conjuncts(*node.conditions), *conditions])
         case Barrier():
@@ -109,41 +94,33 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
         case Aggregation():
             return _aggregation(node, conditions)
         case Window():
-            return _window(node, conditions)
+            return _below_keys(node, node.calls[0].partition, conditions)
         case Sort():
             return node.with_inputs((push(node.input, conditions),))
-        case Distinct(on=()):
-            stay, down = _split(conditions, is_volatile)
-            return _filter(node.with_inputs((push(node.input, down),)), stay)
-    return _filter(node, conditions)
+        case Distinct():
+            return _below_keys(node, node.on or node.columns, conditions)
+        case SetOp():
+            return _set_operation(node, conditions)
+    return filtered(node, conditions)
 
 
 def _project(node: Project, conditions: list[Expr]) -> Logical:
-    made = {c.id: e for c, e in zip(node.columns, node.exprs, strict=True)}
-    down, stay = [], []
-    for condition in conditions:
-        used = [made[i] for i in columns_of(condition) if i in made]
-        if any(is_volatile(e) for e in used):
-            stay.append(condition)
-            continue
-        down.append(transform(condition, lambda n: made.get(n.id) if isinstance(n, Col) else None))
-    return _filter(node.with_inputs((push(node.input, down),)), stay)
+    made = node.definitions()
+    stay, down = split(conditions, lambda c: any(is_volatile(made[i]) for i in columns_of(c) if i in made))
+    return filtered(node.with_inputs((push(node.input, [substitute(c, made) for c in down]),)), stay)
 
 
 def _apply(node: Apply, conditions: list[Expr]) -> Logical:
     below = {c.id for c in node.input.columns}
-    down, stay = _split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
-    if node.param is not None and not is_volatile_plan(node.subplan):
+    down, stay = split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
+    if node.param is not None and not _calls_volatile(node.subplan):
         made = node.columns[-1]
         value = Param(made.type, node.param)
-        early, stay = _split(stay, lambda c: _compares(c, made, below))
+        early, stay = split(stay, lambda c: _compares(c, made, below))
         if early:
-            down += [
-                transform(c, lambda e: value if isinstance(e, Col) and e.id == made.id else None)
-                for c in early
-            ]
+            down += [substitute(condition, {made.id: value}) for condition in early]
             node = msgspec.structs.replace(node, first=True)
-    return _filter(node.with_inputs((push(node.input, down), node.subplan)), stay)
+    return filtered(node.with_inputs((push(node.input, down), node.subplan)), stay)
 
 
 def _compares(condition: Expr, made: Col, below: set[int]) -> bool:
@@ -152,23 +129,55 @@ def _compares(condition: Expr, made: Col, below: set[int]) -> bool:
     return made.id in used and len(used) > 1 and used <= {made.id, *below} and not is_volatile(condition)
 
 
+def _calls_volatile(plan: Logical) -> bool:
+    return any(is_volatile(expr) for node in walk_plan(plan) for expr in exprs_of(node))
+
+
+def _treats_equals_alike(condition: Expr, keys: Collection[int]) -> bool:
+    """Whether the condition reads only the keys, and has one result for all rows of a group. For example, a cast to
+    text tells 1.0 from 1.00, and 'a' from 'A' in citext."""
+    columns = columns_of(condition)
+    if is_volatile(condition) or not all(i in keys for i in columns):
+        return False
+    inexact = {i for i, column in columns.items() if group_key(column.type) is not None}
+    return not inexact or _only_compares(condition, inexact)
+
+
+def _only_compares(expr: Expr, ids: set[int]) -> bool:
+    if isinstance(expr, Col):
+        return expr.id not in ids
+    compares = is_harmless(expr) and not (isinstance(expr, Call) and expr.cast)
+    return all((compares and isinstance(arg, Col)) or _only_compares(arg, ids) for arg in expr.children())
+
+
 def _aggregation(node: Aggregation, conditions: list[Expr]) -> Logical:
-    keys = {c.id: e for c, e in zip(node.columns, node.keys, strict=False)}
-    down, stay = [], []
-    for condition in conditions:
-        used = columns_of(condition).keys()
-        if node.keys and used and used <= keys.keys() and not is_volatile(condition):
-            down.append(transform(condition, lambda n: keys.get(n.id) if isinstance(n, Col) else None))
-        else:
-            stay.append(condition)
-    return _filter(node.with_inputs((push(node.input, down),)), stay)
+    keys = {c.id: e for c, e in zip(node.columns, node.keys, strict=False) if not is_volatile(e)}
+    down, stay = split(conditions, lambda c: bool(columns_of(c)) and _treats_equals_alike(c, keys))
+    return filtered(node.with_inputs((push(node.input, [substitute(c, keys) for c in down]),)), stay)
 
 
-def _window(node: Window, conditions: list[Expr]) -> Logical:
-    """Push down the conditions on PARTITION BY columns, which remove whole partitions."""
-    keys = {key.id for key in node.calls[0].partition if isinstance(key, Col)}
-    down, stay = _split(conditions, lambda c: set() < columns_of(c).keys() <= keys and not is_volatile(c))
-    return _filter(node.with_inputs((push(node.input, down),)), stay)
+def _below_keys(node: Window | Distinct, keys: Sequence[Expr], conditions: list[Expr]) -> Logical:
+    """Push down the conditions on the keys of PARTITION BY or DISTINCT, which remove whole groups."""
+    ids = {key.id for key in keys if isinstance(key, Col)}
+    down, stay = split(conditions, lambda c: bool(columns_of(c)) and _treats_equals_alike(c, ids))
+    return filtered(node.with_inputs((push(node.input, down),)), stay)
+
+
+def _set_operation(node: SetOp, conditions: list[Expr]) -> Logical:
+    """Push conditions into both branches. One that may fail must not meet the rows that INTERSECT or EXCEPT removes."""
+    ids = {column.id for column in node.columns}
+
+    def moves(condition: Expr) -> bool:
+        if node.op == "UNION" and node.all:
+            return not is_volatile(condition)
+        return _treats_equals_alike(condition, ids) and (node.op == "UNION" or not may_fail(condition))
+
+    down, stay = split(conditions, lambda c: bool(columns_of(c)) and moves(c))
+    branches = []
+    for branch in node.inputs():
+        own = {mine.id: theirs for mine, theirs in zip(node.columns, branch.columns, strict=True)}
+        branches.append(push(branch, [substitute(condition, own) for condition in down]))
+    return filtered(node.with_inputs(tuple(branches)), stay)
 
 
 def _join(node: Join, above: list[Expr]) -> Logical:
@@ -183,7 +192,7 @@ def _join(node: Join, above: list[Expr]) -> Logical:
         used = columns_of(condition).keys()
         if is_volatile(condition):
             stay.append(condition)
-        elif used <= left_ids and used and node.kind in ("INNER", "LEFT"):
+        elif used <= left_ids and used and node.kind in ("INNER", "LEFT", "SEMI", "ANTI"):
             to_left.append(condition)
         elif used <= right_ids and used and node.kind in ("INNER", "RIGHT"):
             to_right.append(condition)
@@ -193,11 +202,11 @@ def _join(node: Join, above: list[Expr]) -> Logical:
             stay.append(condition)
     for condition in conjuncts(*node.conditions):
         used = columns_of(condition).keys()
-        if used and used <= left_ids and node.kind in ("INNER", "RIGHT"):
+        if used and used <= left_ids and node.kind in ("INNER", "RIGHT", "SEMI"):
             to_left.append(condition)
-        elif used and used <= right_ids and node.kind in ("INNER", "LEFT"):
+        elif used and used <= right_ids and node.kind in ("INNER", "LEFT", "SEMI", "ANTI"):
             to_right.append(condition)
         else:
             own.append(condition)
     left, right = push(node.left, to_left), push(node.right, to_right)
-    return _filter(Join(node.columns, node.kind, left, right, tuple(own)), stay)
+    return filtered(msgspec.structs.replace(node, left=left, right=right, conditions=tuple(own)), stay)

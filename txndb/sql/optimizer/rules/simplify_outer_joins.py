@@ -1,56 +1,92 @@
-"""Outer join reduction: a WHERE condition that rejects NULLs of the nullable side makes an outer join an inner join.
+"""Outer join reduction: a condition that rejects the NULLs of a nullable side makes an outer join an inner join.
 
-SELECT * FROM emp e LEFT JOIN dept d ON d.id = e.dept WHERE d.title = 'x'
+A LEFT JOIN of which only the unmatched rows are kept (`WHERE right.key IS NULL`) becomes an anti join.
 
-Hash Join (inner)
-  Hash Condition: dept = id
-  -> Full Scan on emp e
-  -> Full Scan on dept d
-       Filter: (title = 'x')
+    SELECT * FROM emp e LEFT JOIN dept d ON d.id = e.dept WHERE d.title = 'x'
 """
 
 from __future__ import annotations
 
-import msgspec
+from typing import Final
 
-from txndb.sql.plan.expr import And, Call, Col, Expr, IsTest, columns_of, conjuncts
-from txndb.sql.plan.logical import Filter, Join, Logical, transform_up
+from msgspec.structs import replace
+
+from txndb.sql.optimizer.conditions import rejects_null, split
+from txndb.sql.optimizer.properties import by_position, ids_of
+from txndb.sql.optimizer.rules.push_filters import push, push_filters
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan.expr import Col, Const, Expr, IsTest
+
+_KINDS: Final[dict[tuple[bool, bool], lo.JoinKind]] = {
+    (False, False): "INNER",
+    (True, False): "LEFT",
+    (False, True): "RIGHT",
+    (True, True): "FULL",
+}
+"""The kind of join, by whether it keeps unmatched left rows and unmatched right rows."""
 
 
-def simplify_outer_joins(plan: Logical) -> Logical:
-    """Turn LEFT and RIGHT joins into inner joins where the filter above them allows it."""
-    return transform_up(plan, _simplify)
+def simplify_outer_joins(plan: lo.Logical) -> lo.Logical:
+    """Reduce outer joins, and push down the conditions that they held back."""
+    while (reduced := _reduce(plan, [])) is not plan:
+        plan = push_filters(reduced)
+    return plan
 
 
-def _simplify(node: Logical) -> Logical:
-    if not (isinstance(node, Filter) and isinstance(node.input, Join)):
-        return node
+def _reduce(node: lo.Logical, above: list[Expr]) -> lo.Logical:
+    """Rewrite a plan whose rows matter only if they satisfy the conditions `above`."""
+    below: list[list[Expr]] = [[] for _ in node.inputs()]
+    if isinstance(node, lo.Filter):
+        if (anti := _as_anti_join(node)) is not None:
+            return anti
+        below = [[*above, *node.conditions]]
+    elif isinstance(node, lo.Join):
+        if node.kind in ("LEFT", "RIGHT", "FULL") and (kind := _reduced_kind(node, above)) != node.kind:
+            node = replace(node, kind=kind)
+        own = list(node.conditions)
+        below = [
+            above + own if node.kind in ("INNER", "SEMI") else own if node.kind == "RIGHT" else [],
+            above + own if node.kind == "INNER" else own if node.kind in ("LEFT", "SEMI", "ANTI") else [],
+        ]
+        if node.kind in ("LEFT", "ANTI", "RIGHT"):
+            below[node.kind == "RIGHT"] = above
+    inputs = tuple(_reduce(one, conditions) for one, conditions in zip(node.inputs(), below, strict=True))
+    return (
+        node if all(a is b for a, b in zip(inputs, node.inputs(), strict=True)) else node.with_inputs(inputs)
+    )
+
+
+def _reduced_kind(join: lo.Join, above: list[Expr]) -> lo.JoinKind:
+    def may_be_null(side: lo.Logical) -> bool:
+        ids = ids_of(side)
+        return not any(rejects_null(condition, ids) for condition in above)
+
+    return _KINDS[
+        join.kind != "RIGHT" and may_be_null(join.right), join.kind != "LEFT" and may_be_null(join.left)
+    ]
+
+
+def _as_anti_join(node: lo.Filter) -> lo.Logical | None:
     join = node.input
-    if join.kind not in ("LEFT", "RIGHT"):
-        return node
-    padded = join.right if join.kind == "LEFT" else join.left
-    ids = frozenset(c.id for c in padded.columns)
-    if any(_rejects_null(c, ids) for condition in node.conditions for c in conjuncts(condition)):
-        inner = msgspec.structs.replace(join, kind="INNER")
-        return msgspec.structs.replace(node, input=inner)
-    return node
+    if not (isinstance(join, lo.Join) and join.kind == "LEFT"):
+        return None
+    tests, others = split(node.conditions, lambda condition: _means_no_match(condition, join))
+    if not tests:
+        return None
+    anti = lo.make_join("ANTI", join.left, join.right, join.conditions, keeps_order=join.keeps_order)
+    nulls = {column.id: Const(column.type, None) for column in join.right.columns}
+    return push(lo.project(anti, node.columns, nulls), others)
 
 
-def _rejects_null(condition: Expr, ids: frozenset[int]) -> bool:
-    """Whether the condition cannot be true when all of the columns `ids` are NULL."""
+def _means_no_match(condition: Expr, join: lo.Join) -> bool:
     match condition:
-        case And():
-            return any(_rejects_null(a, ids) for a in condition.args)
-        case IsTest(test="NULL", negated=True, arg=Col(id=id_)):
-            return id_ in ids
-        case Call(operator=True, strict=True):
-            return any(_propagates_null(a, ids) for a in condition.args)
-    return False
-
-
-def _propagates_null(expr: Expr, ids: frozenset[int]) -> bool:
-    if isinstance(expr, Col):
-        return expr.id in ids
-    if isinstance(expr, Call) and expr.strict and (expr.operator or expr.cast):
-        return bool(columns_of(expr)) and any(_propagates_null(a, ids) for a in expr.args)
+        case IsTest(test="NULL", negated=False, arg=Col() as column) if column in join.right.columns:
+            if column.type.kind == "record":  # a row of NULLs also passes the test
+                return False
+            right = join.right
+            if isinstance(right, lo.Scan) and right.members is None:
+                columns = by_position(right)
+                if any(one.not_null and columns[one.position] == column for one in right.table.columns):
+                    return True
+            return any(rejects_null(one, {column.id}) for one in join.conditions)
     return False

@@ -113,6 +113,7 @@ class Planner:
             info.database,
             info.search_path,
             info.privileges_key,
+            info.planner_settings,
         )
 
     def _cached_plan(self, catalog: Catalog, source: Source) -> Executable | None:

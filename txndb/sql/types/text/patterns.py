@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
+from itertools import takewhile
 
 import regex
 
@@ -150,6 +151,13 @@ def _finder(run: Run) -> Callable[[str, int], int]:
 
 def _compiled(run: Run) -> regex.Pattern[str]:
     return regex.compile("".join("." if part is None else regex.escape(part) for part in run), regex.DOTALL)
+
+
+def like_prefix(pattern: str) -> str:
+    """Return the text with which every match of a LIKE pattern begins."""
+    if _ends_escaping(pattern, "\\"):
+        return ""  # matching reports the error
+    return "".join(takewhile(bool, (part or "" for part in _runs(pattern, "\\")[0])))
 
 
 def like(value: str, pattern: str) -> bool:

@@ -1,0 +1,166 @@
+"""Questions that rules and access paths ask about conditions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, TypeVar
+
+from txndb.sql import functions
+from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.optimizer.leakproof import is_harmless
+from txndb.sql.plan.expr import (
+    And,
+    Call,
+    Case,
+    Coalesce,
+    Col,
+    Expr,
+    InList,
+    IsDistinct,
+    IsTest,
+    MinMax,
+    Not,
+    Or,
+    Quantified,
+    columns_of,
+    is_volatile,
+    transform,
+)
+from txndb.sql.types.core import BOOL, INTEGER_OIDS, NAME, TEXT, TEXT_OIDS, VARCHAR, SqlType
+
+T = TypeVar("T")
+Pair = tuple[Expr, Expr]
+
+COMMUTED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_INTEGERS: Final = (21, 23, 20)
+_TEXTS: Final = (VARCHAR.oid, TEXT.oid, NAME.oid)
+_TOTAL_OPERATORS: Final = frozenset(
+    {*COMMUTED, "<>", "~~", "!~~", "~~*", "!~~*", "->", "->>", "#>", "#>>", "@>", "<@", "&&", "?", "@@"}
+)
+_TOTAL_FUNCTIONS: Final = frozenset({"lower", "upper", "length", "btrim", "starts_with"})
+
+
+def split(items: Iterable[T], test: Callable[[T], bool]) -> tuple[list[T], list[T]]:
+    """Return the items that pass the test, and the others."""
+    passed: list[T] = []
+    others: list[T] = []
+    for item in items:
+        (passed if test(item) else others).append(item)
+    return passed, others
+
+
+def substitute(expr: Expr, values: Mapping[int, Expr]) -> Expr:
+    """Replace columns, given by id, with expressions."""
+    return transform(expr, lambda node: values.get(node.id) if isinstance(node, Col) else None)
+
+
+def all_of(conditions: list[Expr]) -> Expr:
+    """Return the conjunction of one or more conditions."""
+    return conditions[0] if len(conditions) == 1 else And(BOOL, tuple(conditions))
+
+
+def sorts_alike(a: SqlType, b: SqlType) -> bool:
+    """Whether values of the two types have the same representation and the same order."""
+    return a.oid == b.oid or any(a.oid in group and b.oid in group for group in (_INTEGERS, _TEXTS))
+
+
+def strip_widening(expr: Expr) -> Expr:
+    """Remove casts that change the type but not a value's key (int4 to int8, varchar to text)."""
+    while isinstance(expr, Call) and expr.cast and len(expr.args) == 1:
+        inner = expr.args[0]
+        if inner.type.oid in _INTEGERS and expr.type.oid in _INTEGERS:
+            if _INTEGERS.index(inner.type.oid) > _INTEGERS.index(expr.type.oid):
+                break
+        elif not (inner.type.oid in _TEXTS and expr.type.oid in TEXT_OIDS and expr.type.typmod < 0):
+            break
+        expr = inner
+    return expr
+
+
+def as_column(expr: Expr) -> Col | None:
+    """Return the column that compares as the expression does, if there is one."""
+    column = strip_widening(expr)
+    return column if isinstance(column, Col) and sorts_alike(column.type, expr.type) else None
+
+
+def is_hashable_pair(a: SqlType, b: SqlType) -> bool:
+    """Whether equal values of the two types have equal hash keys."""
+    return (a.oid == b.oid or {a.oid, b.oid} <= INTEGER_OIDS) and a.kind != "interval"
+
+
+def equal_sides(condition: Expr, *, volatile: bool = False) -> Pair | None:
+    """Return the sides of an equality that a hash table can answer. With `volatile`, they may be volatile."""
+    if isinstance(condition, Call) and condition.operator and condition.name == "=":
+        a, b = condition.args
+        if is_hashable_pair(a.type, b.type) and (volatile or not is_volatile(condition)):
+            return a, b
+    return None
+
+
+def join_pair(condition: Expr, right_ids: Collection[int], *, volatile: bool = False) -> Pair | None:
+    """Return the left and the right side of an equality between the two inputs of a join."""
+    sides = equal_sides(condition, volatile=volatile)
+    for a, b in (sides, sides[::-1]) if sides else ():
+        left, right = columns_of(a), columns_of(b)
+        if left and right and all(i in right_ids for i in right) and not any(i in right_ids for i in left):
+            return a, b
+    return None
+
+
+def equality(a: Expr, b: Expr) -> Call:
+    """Return `a = b` for types that `sorts_alike` accepts."""
+    found = functions.resolve_operator("=", a.type, b.type)
+    return Call(BOOL, "=", (a, b), found.fn, found.source, found.strict, "i", found.needs, operator=True)
+
+
+def may_fail(expr: Expr) -> bool:
+    """Whether some row may make the expression raise an error. If not, it may run on rows that it would not have seen
+    as the query was written."""
+    if is_volatile(expr):
+        return True
+    if not columns_of(expr):
+        return not is_harmless(expr) and not (isinstance(expr, Call) and _is_built_in(expr))
+    return not _is_total(expr) or any(map(may_fail, expr.children()))
+
+
+def _is_built_in(call: Call) -> bool:
+    return not isinstance(call.fn, RoutineCall)
+
+
+def _is_total(expr: Expr) -> bool:
+    if is_harmless(expr) or isinstance(expr, Case | Coalesce | MinMax | IsDistinct):
+        return True
+    if not isinstance(expr, Call) or not _is_built_in(expr):
+        return False
+    if not expr.operator:
+        return expr.name in _TOTAL_FUNCTIONS and expr.args[0].type.kind == "str"
+    if expr.name in ("+", "-", "*"):
+        return expr.type.kind == "decimal" and expr.type.category == "N"
+    is_pattern = "~~" in expr.name and bool(columns_of(expr.args[-1]))
+    return expr.name in _TOTAL_OPERATORS and not is_pattern and expr.args[0].type.kind != "record"
+
+
+def rejects_null(condition: Expr, ids: Collection[int]) -> bool:
+    """Whether the condition cannot be true when all of the columns `ids` are NULL."""
+    match condition:
+        case And():
+            return any(rejects_null(arg, ids) for arg in condition.args)
+        case Or():
+            return all(rejects_null(arg, ids) for arg in condition.args)
+        case IsTest(test="NULL", negated=True) | IsTest(test="TRUE" | "FALSE", negated=False):
+            return _is_null(condition.arg, ids)
+        case Quantified(all=False):
+            return _is_null(condition.left, ids)
+    return _is_null(condition, ids)
+
+
+def _is_null(expr: Expr, ids: Collection[int]) -> bool:
+    """Whether the expression is NULL when all of the columns `ids` are."""
+    match expr:
+        case Col():
+            return expr.id in ids
+        case Not() | InList():
+            return _is_null(expr.arg, ids)
+        case Call(strict=True):
+            return any(_is_null(arg, ids) for arg in expr.args)
+    return False

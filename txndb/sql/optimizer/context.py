@@ -1,0 +1,99 @@
+"""What one run of the physical planner knows, and what it asks of each plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.statistics import TableStatistics
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.selectivity import Estimator
+from txndb.sql.optimizer.values import Values
+from txndb.sql.plan.expr import OUTER_PARAM, Col
+from txndb.sql.plan.logical import Logical
+from txndb.sql.plan.physical import Physical, ProjectRows
+from txndb.sql.types import EvalContext
+
+Order = tuple[tuple[int, bool], ...]
+"""Sort keys as (column id, descending), with NULL last when ascending and first when descending."""
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    """What the consumer of a plan would like: an order, and the fraction of the rows that it expects to read. A plan
+    states in `Physical.ordering` which leading part of the order it provides."""
+
+    order: Order = ()
+    fraction: float = 1.0
+
+    def cost_of(self, plan: Physical) -> float:
+        """Return the cost of reading the wanted fraction."""
+        return costs.for_fraction(plan.startup_cost, plan.cost, self.fraction)
+
+
+ALL_ROWS: Final = Wanted()
+Chooser = Callable[[Logical, Wanted], Physical]
+"""Returns the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
+
+
+class PlanContext:
+    """The inputs of one planning, and a record of those that mattered."""
+
+    def __init__(
+        self,
+        info: SessionInfo,
+        env: EvalContext,
+        params: Sequence[Any] | None = None,
+        *,
+        locking: bool = False,
+    ) -> None:
+        self.settings = info.planner_settings
+        self.locking = locking
+        """Whether every read takes locks, as it does in a serializable read-write transaction."""
+        self.estimator = Estimator(Values(params, env))
+        self.has_choices = False
+        """Whether other estimates might have led to another plan."""
+        self.outer_count = 0
+        """The number of parameters for outer columns that are in use."""
+        self.generation = info.statistics.generation
+        self.tables: dict[int, tuple[TableDesc, TableStatistics]] = {}
+        """The statistics that were read."""
+        self._source = info.statistics
+
+    def statistics(self, table: TableDesc) -> TableStatistics:
+        """Return a table's statistics."""
+        if table.id not in self.tables:
+            self.tables[table.id] = table, self._source.of(table)
+        return self.tables[table.id][1]
+
+    def penalty(self, method: str) -> float:
+        """Return the extra cost of a method, which is huge if its `enable_*` setting is off."""
+        return costs.DISABLED if method in self.settings.disabled_methods else 0.0
+
+    def new_param(self) -> int:
+        """Return the index of an unused parameter for an outer value."""
+        self.outer_count += 1
+        return OUTER_PARAM + self.outer_count - 1
+
+
+def holding(columns: Sequence[Col]) -> dict[str, Any]:
+    """Return the fields of an operator whose rows hold exactly these columns."""
+    return {"layout": {column.id: slot for slot, column in enumerate(columns)}, "width": len(columns)}
+
+
+def above(below: Physical, work: float = 0.0, **changed: Any) -> dict[str, Any]:
+    """Return the fields of an operator over `below` that does `work` for each input row. Its rows have the same
+    properties, except those that are `changed`."""
+    fields = {name: getattr(below, name) for name in Physical.__struct_fields__}
+    return fields | {"input": below, "cost": below.cost + work * below.rows} | changed
+
+
+def compact(below: Physical, columns: Sequence[Col]) -> Physical:
+    """Project the rows to exactly these columns, in order."""
+    shape = holding(columns)
+    if below.width == len(columns) and all(below.layout[c.id] == slot for slot, c in enumerate(columns)):
+        return below
+    return ProjectRows(exprs=tuple(columns), **above(below, costs.ROW, **shape))

@@ -1,0 +1,87 @@
+"""The cost model. A cost is an estimate of microseconds of work, summed over all nodes. `bench/costs.py` measures the
+constants."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import log2
+from typing import Final
+
+from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.plan.expr import Call, Expr, Quantified, walk
+
+REQUEST: Final = 150.0
+"""A round trip to a range. This lies between the cost of a local and of a remote one."""
+SPAN: Final = 15.0
+"""Each span of a request."""
+KEY: Final = 7.0
+"""Each key of a get."""
+ENTRY: Final = 0.7
+"""Stepping over a row or an index entry in a scan."""
+BYTE: Final = 0.004
+FETCH: Final = 10.0
+"""Fetching the row of an index entry."""
+BATCH_ROWS: Final = 1000.0
+"""The keys or spans that share a request."""
+
+ROW: Final = 0.3
+"""Making a row, in a scan, a projection or a join."""
+OPERATOR: Final = 0.05
+ROUTINE: Final = 20.0
+HASH_BUILD: Final = 0.4
+HASH_PROBE: Final = 0.15
+MERGE: Final = 0.4
+COMPARISON: Final = 0.05
+GROUP: Final = 0.3
+SUBPLAN: Final = 20.0
+"""Starting a subplan for an outer row."""
+SPILL: Final = 4.0
+"""Writing a row to a scratch file, and reading it again."""
+MEMORY_BYTES: Final = 64e6
+"""An operator is expected to spill beyond this."""
+ROW_OVERHEAD_BYTES: Final = 150.0
+
+LOCKED_ROW: Final = 3.0
+"""Locking a row for update."""
+LOCKED_TABLE: Final = 5000.0
+"""In a read-write transaction a scan locks its spans, and so makes writers wait or retry. This is the charge for
+locking a whole table, of which a narrower scan pays its share."""
+SCANNED_ROWS_MIN: Final = 300.0
+"""A full scan is charged for at least this many rows, because a small table may have grown since it was measured."""
+UNFAMILIAR_ORDER: Final = 2000.0
+"""Reading most of a table through a secondary index must save this much. So a small table comes in key order."""
+DISABLED: Final = 1e10
+"""The charge for a method that a setting has switched off. It is still used if there is no other."""
+EARLY_STOP_RISK: Final = 2.0
+"""A plan that stops early is charged for this many times the expected work, because matches may be spread unevenly."""
+
+
+def of_exprs(exprs: Iterable[Expr]) -> float:
+    """Return the cost of evaluating expressions for one row."""
+    total = 0.0
+    for node in (node for expr in exprs for node in walk(expr)):
+        if isinstance(node, Call):
+            total += ROUTINE if isinstance(node.fn, RoutineCall) else OPERATOR
+        elif isinstance(node, Quantified):
+            total += 10 * OPERATOR
+    return total
+
+
+def of_sort(rows: float, kept: float) -> float:
+    """Return the cost of sorting rows, of which only the first `kept` are wanted."""
+    kept = min(rows, kept)
+    return rows * (ROW + COMPARISON * log2(kept + 1)) + of_spilling(kept)
+
+
+def of_spilling(rows: float, row_bytes: float = 0.0) -> float:
+    """Return the extra cost of holding this many rows."""
+    return (
+        rows * (SPILL + 2 * BYTE * row_bytes)
+        if rows * (ROW_OVERHEAD_BYTES + row_bytes) > MEMORY_BYTES
+        else 0.0
+    )
+
+
+def for_fraction(startup: float, total: float, fraction: float) -> float:
+    """Return the cost of a plan whose consumer reads only this fraction of its rows."""
+    return startup + (total - startup) * min(1.0, fraction * EARLY_STOP_RISK)

@@ -1,0 +1,56 @@
+"""Plans by value: decides which executions of a statement can share a plan.
+
+A statement is first planned without its parameters. If estimates had anything to decide, each execution evaluates the
+probes of that generic plan (`values.Probe`). Executions with the same magnitudes, and the same need for locks, share a
+custom plan. Planning repeats only the physical choices, and never the binding or the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.optimizer.context import PlanContext
+from txndb.sql.optimizer.values import Probe
+from txndb.sql.plan.physical import Plan
+from txndb.sql.types import EvalContext
+
+PROBES_MAX: Final = 64
+Signature = tuple[int, ...]
+
+
+class PlanChoices:
+    """What the generic plan of a statement depended on, and the means to plan it again."""
+
+    def __init__(self, replan: Callable[[PlanContext], Plan], context: PlanContext) -> None:
+        self._replan = replan
+        self._settings, self._generation, self._tables = context.settings, context.generation, context.tables
+        is_generic = context.settings.plan_cache_mode == "force_generic_plan"
+        self._probes: list[Probe] = [] if is_generic else context.estimator.values.probes[:PROBES_MAX]
+        self.plans_each_time = context.settings.plan_cache_mode == "force_custom_plan"
+        self.generic_signature: Signature | None = None if self._probes else (context.locking,)
+        """The signature of the executions that the generic plan serves, if there are any."""
+
+    def is_current(self, info: SessionInfo) -> bool:
+        """Whether the statistics and settings are still those of the generic plan."""
+        source = info.statistics
+        if source.generation != self._generation:
+            if any(source.of(table) is not known for table, known in self._tables.values()):
+                return False
+            self._generation = source.generation
+        return info.planner_settings == self._settings
+
+    def refreshed(self, info: SessionInfo, env: EvalContext) -> PlanChoices:
+        """Return the choices under today's statistics and settings."""
+        context = PlanContext(info, env)
+        self._replan(context)
+        return PlanChoices(self._replan, context)
+
+    def signature(self, params: Sequence[Any], env: EvalContext, locking: bool) -> Signature:
+        """Return a value that is equal for executions that can share a plan."""
+        return (locking, *[probe.magnitude(params, env) for probe in self._probes])
+
+    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Any], locking: bool) -> Plan:
+        """Plan the statement for the values of one execution."""
+        return self._replan(PlanContext(info, env, params if self._probes else None, locking=locking))

@@ -1,0 +1,119 @@
+"""Which part of an index the restrictions of a scan select, and in which order that part is."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import msgspec
+
+from txndb.sql.catalog.descriptors import IndexDesc
+from txndb.sql.optimizer.context import Order
+from txndb.sql.optimizer.restrictions import Restriction
+from txndb.sql.optimizer.selectivity import Estimator
+from txndb.sql.plan.expr import Col, Expr
+from txndb.sql.plan.physical import Bounds, KeyPart
+
+SPANS_MAX: Final = 10_000.0
+"""A further list is left to the filter if it would multiply the spans beyond this."""
+_PREFERENCE: Final = ("equal", "null", "list", "array")
+
+
+class IndexMatch(msgspec.Struct, frozen=True):
+    """The bounds of an index, and the restrictions that they stand for."""
+
+    index: IndexDesc
+    bounds: Bounds
+    used: list[Restriction]
+    spans: float
+
+    @property
+    def is_point(self) -> bool:
+        """Whether each span is one key of a unique index."""
+        prefix = self.bounds.prefix
+        is_whole = self.index.unique and len(prefix) == len(self.index.columns)
+        return is_whole and all(part.kind not in ("null", "skip") for part in prefix)
+
+    @property
+    def skips(self) -> bool:
+        return any(part.kind == "skip" for part in self.bounds.prefix)
+
+    def remaining(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
+        """Return the conditions that the bounds do not ensure."""
+        ensured = {id(one.source) for one in self.used if one.exact}
+        return tuple(condition for condition in conditions if id(condition) not in ensured)
+
+
+def match_index(
+    estimator: Estimator,
+    index: IndexDesc,
+    key: Sequence[Col],
+    restrictions: Sequence[Restriction],
+    *,
+    skip: bool = False,
+) -> IndexMatch:
+    """Use as many leading columns of the index as possible. `key` has its columns. With `skip`, the scan visits each
+    value of the first column in turn."""
+    prefix, used, spans = (
+        [KeyPart("skip")] if skip else [],
+        [],
+        estimator.distinct(key[0], 1.0) if skip else 1.0,
+    )
+    for column in key[len(prefix) :]:
+        listed = [one for one in restrictions if one.column == column and one.kind in _PREFERENCE]
+        best = min(listed, key=lambda one: (estimator.count(one), _PREFERENCE.index(one.kind)), default=None)
+        if best is None or (spans > 1 and spans * estimator.count(best) > max(spans, SPANS_MAX)):
+            break
+        assert best.kind != "low" and best.kind != "high"
+        prefix.append(KeyPart(best.kind, best.values))
+        used.append(best)
+        spans *= estimator.count(best)
+    rest, directions = key[len(prefix) :], index.descending[len(prefix) :]
+    low, high = (_tightest(estimator, restrictions, rest, kind) for kind in ("low", "high"))
+    bounds = Bounds(
+        tuple(prefix),
+        _values(low, rest, directions),
+        low is None or low.inclusive,
+        _values(high, rest, directions),
+        high is None or high.inclusive,
+    )
+    return IndexMatch(index, bounds, used + [end for end in (low, high) if end is not None], spans)
+
+
+def _tightest(
+    estimator: Estimator, restrictions: Sequence[Restriction], rest: Sequence[Col], kind: str
+) -> Restriction | None:
+    ends = [one for one in restrictions if rest and one.column == rest[0] and one.kind == kind]
+    if len(ends) < 2:
+        return next(iter(ends), None)
+    return min(ends, key=lambda end: (estimator.of_restrictions([end]), -len(end.values)))
+
+
+def _values(end: Restriction | None, rest: Sequence[Col], directions: Sequence[bool]) -> tuple[Expr, ...]:
+    """Return the values of a bound, as far as its columns are those of the index and have one direction."""
+    if end is None:
+        return ()
+    count = 1
+    for own, column, descending in zip(end.following, rest[1:], directions[1:], strict=False):
+        if own != column or descending != directions[0]:
+            break
+        count += 1
+    return end.values[:count]
+
+
+def provided_order(key: Order, fixed: Collection[int], wanted: Order, *, unique: bool) -> tuple[Order, bool]:
+    """Return the leading part of the wanted order that a scan provides, and whether it must go backwards for that.
+    `key` is the order of its entries. With `unique`, no two entries are equal in it."""
+    remaining = [item for item in key if item[0] not in fixed]
+    seen, reverse = set(fixed), None
+    for count, (column, descending) in enumerate(wanted):
+        if column in seen:
+            continue
+        if not remaining and unique:
+            break
+        if not remaining or remaining[0][0] != column or reverse == (descending == remaining[0][1]):
+            return wanted[:count], bool(reverse)
+        reverse = descending != remaining[0][1]
+        seen.add(column)
+        remaining = [item for item in remaining if item[0] != column]
+    return wanted, bool(reverse)

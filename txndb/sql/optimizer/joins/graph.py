@@ -1,0 +1,320 @@
+"""A block of joins as a graph: its relations, the conditions between them, and the orders that are valid.
+
+A set of relations is a bit mask. Inner joins dissolve into the graph. The right side of a LEFT, semi or anti join is
+one relation, which can be joined to any set that has the relations that its conditions read. These identities allow
+that:
+
+    (A ⋈ B) ⟕ C = (A ⟕ C) ⋈ B        (A ⟕ B) ⟕ C = (A ⟕ C) ⟕ B        if C's conditions do not read B
+
+Any other operator is a relation that is planned by itself. So is each side of a FULL join, and of a join that must keep
+the order of its left input.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from math import prod
+from typing import Final
+
+import msgspec
+
+from txndb.sql.optimizer.conditions import Pair, as_column, equal_sides, equality, join_pair
+from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext
+from txndb.sql.optimizer.properties import ids_of, unique_keys
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan.expr import Expr, columns_of, conjuncts, is_volatile
+from txndb.sql.plan.physical import Physical
+from txndb.sql.types.core import INTEGER_OIDS
+
+SELECTIVITY_MIN: Final = 0.05
+"""The least selectivity of a condition between relations that is no equality. Much of it is often known to the
+scans."""
+ROWS_MAX: Final = 1e30
+
+
+class Relation(msgspec.Struct, eq=False):
+    """One input of the block. Unless `kind` is INNER, it is the right side of a join that has its own conditions."""
+
+    node: lo.Logical
+    plan: Physical
+    bit: int
+    row_bytes: float
+    kind: lo.JoinKind = "INNER"
+    required: int = 0
+    """The relations that must be on the left of that join."""
+    pairs: list[Pair] = []
+    others: list[Expr] = []
+    """The conditions of that join: the sides of its equalities, and the rest."""
+    factor: float = 1.0
+    """Joining the relation multiplies the number of rows by this, before the graph's conditions apply."""
+
+
+class Predicate(msgspec.Struct, frozen=True, eq=False):
+    """A condition that is checked as soon as the relations of `mask` are joined."""
+
+    expr: Expr
+    mask: int
+    selectivity: float
+
+
+class Member(msgspec.Struct, frozen=True, eq=False):
+    """A column that the conditions equate with the others of its equivalence class."""
+
+    bit: int
+    expr: Expr
+    column_id: int
+    distinct: float
+
+
+class Step(msgspec.Struct, frozen=True, eq=False):
+    """The join of two sets of relations."""
+
+    kind: lo.JoinKind
+    pairs: list[Pair]
+    others: list[Expr]
+    after: list[Expr]
+    """Conditions on the result of an outer join."""
+    rows: float
+
+
+def bits(mask: int) -> Iterator[int]:
+    """Yield each bit that is set."""
+    while mask:
+        yield (bit := mask & -mask)
+        mask ^= bit
+
+
+class JoinGraph:
+    """The relations and conditions of one block."""
+
+    def __init__(self, context: PlanContext, choose: Chooser, join: lo.Join) -> None:
+        self._context, self._estimator, self._choose = context, context.estimator, choose
+        self.relations: dict[int, Relation] = {}
+        self._owners: dict[int, int] = {}
+        self._written: list[tuple[Expr, int]] = []
+        self.is_rigid = self._is_rigid(join)
+        """Whether the block is one join that stays as it was written."""
+        self.all = self._add_join(join)
+        self.special = sum(bit for bit, one in self.relations.items() if one.kind != "INNER")
+        self.classes: list[list[Member]] = []
+        self.predicates = [self._predicate(*written) for written in self._without_equivalences()]
+        self._key_corrections = list(self._composite_keys())
+        self._rows = {0: 1.0}
+
+    # --- building the graph
+
+    def _is_rigid(self, join: lo.Join) -> bool:
+        return join.kind == "FULL" or join.keeps_order or not self._context.settings.reorders_joins
+
+    def _add(self, node: lo.Logical) -> int:
+        """Add an input of an inner join, or the left input of another, and return its relations."""
+        join = node.input if isinstance(node, lo.Filter) else node
+        if self.is_rigid or not isinstance(join, lo.Join) or self._is_rigid(join):
+            return self._add_relation(node).bit
+        if isinstance(node, lo.Filter) and not all(
+            columns_of(c) and not is_volatile(c) for c in node.conditions
+        ):
+            return self._add_relation(node).bit
+        mask = self._add_join(join)
+        if isinstance(node, lo.Filter):
+            self._written += [(condition, mask) for condition in conjuncts(*node.conditions)]
+        return mask
+
+    def _add_relation(self, node: lo.Logical) -> Relation:
+        plan, bit = self._choose(node, ALL_ROWS), 1 << len(self.relations)
+        read = node.needed if isinstance(node, lo.Scan) and node.needed is not None else ids_of(node)
+        self.relations[bit] = Relation(node, plan, bit, self._estimator.width(read), factor=plan.rows)
+        self._owners |= dict.fromkeys(ids_of(node), bit)
+        return self.relations[bit]
+
+    def _add_join(self, join: lo.Join) -> int:
+        kind, left, right = join.kind, join.left, join.right
+        if kind == "RIGHT":
+            kind, left, right = "LEFT", right, left
+        mask, conditions = self._add(left), conjuncts(*join.conditions)
+        if kind == "INNER":
+            mask |= self._add(right)
+            self._written += [(condition, mask) for condition in conditions]
+            return mask
+        relation, ids = self._add_relation(right), ids_of(right)
+        relation.kind = kind
+        for condition in conditions:
+            relation.required |= self._mask(condition, mask) & mask
+            if (pair := join_pair(condition, ids, volatile=True)) is not None:
+                relation.pairs.append(pair)
+            else:
+                relation.others.append(condition)
+        relation.required = relation.required or mask
+        relation.factor = self._growth(relation)
+        return mask | relation.bit
+
+    def _mask(self, condition: Expr, scope: int) -> int:
+        """Return the relations that a condition needs. A volatile or constant one stays at the join that had it."""
+        mask = 0
+        for column in columns_of(condition):
+            mask |= self._owners[column]
+        return scope if not mask or is_volatile(condition) else mask
+
+    def _predicate(self, condition: Expr, scope: int) -> Predicate:
+        mask, sides = self._mask(condition, scope), equal_sides(condition)
+        if mask.bit_count() == 1 and not mask & self.special:
+            mask = scope
+        if sides and all(map(columns_of, sides)):
+            return Predicate(condition, mask, 1.0 / max(map(self.distinct, sides)))
+        return Predicate(condition, mask, max(SELECTIVITY_MIN, self._estimator.of([condition])))
+
+    def _without_equivalences(self) -> list[tuple[Expr, int]]:
+        """Form classes from the equalities between columns of inner relations, and return the other conditions."""
+        classes: dict[tuple[int, int], list[Member]] = {}
+        rest = []
+        for condition, scope in self._written:
+            members = [self._member(side) for side in equal_sides(condition) or ()]
+            a, b = (
+                classes.setdefault(_identity(one), [one]) if one else [] for one in members or (None, None)
+            )
+            if a and a is b:
+                continue  # it follows from the others
+            if a and b and not {one.bit for one in a} & {one.bit for one in b}:
+                a += b
+                classes |= {_identity(one): a for one in b}
+            else:
+                rest.append((condition, scope))
+        self.classes = list(
+            {id(members): members for members in classes.values() if len(members) > 1}.values()
+        )
+        return rest
+
+    def _member(self, side: Expr) -> Member | None:
+        column = as_column(side)
+        if column is None or self._owners[column.id] & self.special:
+            return None
+        return Member(self._owners[column.id], side, column.id, self.distinct(side))
+
+    # --- estimates
+
+    def distinct(self, expr: Expr) -> float:
+        """Return the number of values that an expression over the relations takes."""
+        plans = [self.relations[self._owners[column]].plan for column in columns_of(expr)]
+        if all(column in plan.fixed for column, plan in zip(columns_of(expr), plans, strict=True)):
+            return 1.0
+        return self._estimator.distinct(expr, max(plan.rows for plan in plans))
+
+    def _growth(self, relation: Relation) -> float:
+        """Return the rows that a LEFT, FULL, semi or anti join makes of one left row."""
+        rows = relation.plan.rows
+        pairs = prod(max(self.distinct(a), self.distinct(b)) for a, b in relation.pairs)
+        if len(relation.pairs) > 1:
+            pairs = min(pairs, max(rows, *(self.distinct(side) for pair in relation.pairs for side in pair)))
+        matches = rows / pairs * self._estimator.of(relation.others)
+        if relation.kind in ("LEFT", "FULL"):
+            return max(1.0, matches)
+        covered = prod(min(1.0, self.distinct(b) / self.distinct(a)) for a, b in relation.pairs)
+        matched = min(covered, matches)
+        return matched if relation.kind == "SEMI" else max(SELECTIVITY_MIN, 1.0 - matched)
+
+    def _composite_keys(self) -> Iterator[tuple[int, float]]:
+        """The columns of a composite foreign key are not independent. Yield the two relations of each join on a unique
+        key of several columns, with the factor that corrects its estimate."""
+        for relation in self.relations.values():
+            if not isinstance(scan := relation.node, lo.Scan):
+                continue
+            own = {
+                one.column_id: members
+                for members in self.classes
+                for one in members
+                if one.bit == relation.bit
+            }
+            for key in unique_keys(scan):
+                if len(key) > 1 and key <= own.keys():
+                    shared = set.intersection(*({one.bit for one in own[i]} for i in key)) - {relation.bit}
+                    values = prod(one.distinct for i in key for one in own[i] if one.column_id == i)
+                    if shared:
+                        rows = max(1.0, self._context.statistics(scan.table).rows)
+                        yield relation.bit | min(shared), max(1.0, values / rows)
+                        break
+
+    def rows(self, mask: int) -> float:
+        """Return the estimated rows of a set of relations, which does not depend on their order."""
+        return max(1.0, self._unclamped(mask))
+
+    def row_bytes(self, mask: int) -> float:
+        """Return the estimated size of a row of a set of relations."""
+        return sum(self.relations[bit].row_bytes for bit in bits(mask))
+
+    def _unclamped(self, mask: int) -> float:
+        if mask not in self._rows:
+            last = next((bit for bit in bits(mask) if mask ^ bit in self._rows), mask & -mask)
+            rest = mask ^ last
+            rows = self._unclamped(rest) * self.relations[last].factor
+            rows *= prod(
+                one.selectivity for one in self.predicates if one.mask & last and not one.mask & ~mask
+            )
+            rows *= prod(factor for both, factor in self._key_corrections if both & last and not both & ~mask)
+            for members in self.classes:
+                new = [one.distinct for one in members if one.bit == last]
+                if new and (old := [one.distinct for one in members if one.bit & rest]):
+                    rows /= max(new[0], min(old))
+            self._rows[mask] = min(rows, ROWS_MAX)
+        return self._rows[mask]
+
+    # --- joins
+
+    def edges(self) -> list[int]:
+        """Return the sets of relations that a condition connects."""
+        return [
+            *(sum(one.bit for one in members) for members in self.classes),
+            *(one.mask for one in self.predicates),
+            *(one.bit | one.required for one in self.relations.values() if one.required),
+        ]
+
+    def is_dependent(self, mask: int) -> bool:
+        """Whether the set is one right side of a LEFT, FULL, semi or anti join."""
+        return bool(mask & self.special) and mask in self.relations
+
+    def may_join(self, left: int, right: int) -> bool:
+        """Whether joining the two sets, in this order, is valid."""
+        if self.is_dependent(left):
+            return False
+        return not (self.is_dependent(right) and self.relations[right].required & ~left)
+
+    def step(self, left: int, right: int) -> Step:
+        """Return the join of two sets that `may_join` accepts."""
+        both = left | right
+        due = [
+            one.expr
+            for one in self.predicates
+            if not one.mask & ~both and one.mask & ~left and (one.mask & ~right or self.is_dependent(right))
+        ]
+        if self.is_dependent(right):
+            relation = self.relations[right]
+            return Step(relation.kind, relation.pairs, relation.others, due, self.rows(both))
+        pairs, others = [], []
+        for members in self.classes:
+            a = next((one for one in members if one.bit & left), None)
+            if a is not None and (b := next((one for one in members if one.bit & right), None)) is not None:
+                pairs.append((a.expr, b.expr))
+        for condition in due:
+            ids = {i for i in columns_of(condition) if self._owners[i] & right}
+            if pair := join_pair(condition, ids, volatile=True):
+                pairs.append(pair)
+            else:
+                others.append(condition)
+        return Step("INNER", pairs, others, [], self.rows(both))
+
+    def equivalent(self, column_id: int, relation: Relation) -> int | None:
+        """Return the relation's column that equals the given one in the result of the block."""
+        if self._owners.get(column_id) == relation.bit:
+            return column_id
+        members = next((all_ for all_ in self.classes if any(one.column_id == column_id for one in all_)), ())
+        return next((one.column_id for one in members if one.bit == relation.bit), None)
+
+
+def equalities(pairs: Sequence[Pair]) -> list[Expr]:
+    """Return the conditions that the pairs stand for."""
+    return [equality(a, b) for a, b in pairs]
+
+
+def _identity(member: Member) -> tuple[int, int]:
+    """A column that is compared as two types belongs to a class for each."""
+    oid = member.expr.type.oid
+    return member.column_id, 0 if oid in INTEGER_OIDS else oid

@@ -1,0 +1,310 @@
+"""The methods for one join, with their costs. The search compares light `Path` values, and builds only the best."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from math import log2
+from typing import Any, Final
+
+import msgspec
+
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.access_paths import AccessPaths
+from txndb.sql.optimizer.conditions import Pair, as_column, equality
+from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext, Wanted, above
+from txndb.sql.optimizer.joins.graph import JoinGraph, Relation, Step, equalities
+from txndb.sql.optimizer.partition_pruning import Pruning
+from txndb.sql.optimizer.rules.push_filters import push
+from txndb.sql.optimizer.sorting import sort_costs, sort_rows
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import Expr, Param, Quantified, columns_of, is_volatile, walk
+from txndb.sql.types import group_key
+from txndb.sql.types.core import BOOL, array_of
+
+BATCHED_PLANS_MAX: Final = 40
+"""A statement plans at most this many inputs again for batched joins."""
+_REVERSED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "SEMI": "RIGHT SEMI", "ANTI": "RIGHT ANTI"}
+
+
+class Path(msgspec.Struct, eq=False):
+    """A plan for a set of relations. It has the first `ordered` keys of the wanted order."""
+
+    mask: int
+    rows: float
+    startup: float
+    cost: float
+    ordered: int
+    make: Callable[..., ph.Physical]
+    args: tuple[Any, ...]
+
+    def build(self) -> ph.Physical:
+        """Return the plan, with the estimates that the search has used."""
+        plan = self.make(*[arg.build() if isinstance(arg, Path) else arg for arg in self.args])
+        if self.make is _same:
+            return plan
+        return msgspec.structs.replace(plan, rows=self.rows, startup_cost=self.startup, cost=self.cost)
+
+
+def _same(plan: ph.Physical) -> ph.Physical:
+    return plan
+
+
+def leaf(mask: int, plan: ph.Physical) -> Path:
+    """Return the path of a relation's plan."""
+    return Path(mask, plan.rows, plan.startup_cost, plan.cost, len(plan.ordering), _same, (plan,))
+
+
+class JoinMethods:
+    """Makes the paths that join two sets of relations of one graph."""
+
+    def __init__(self, context: PlanContext, choose: Chooser, graph: JoinGraph) -> None:
+        self._context, self._choose, self._graph = context, choose, graph
+        self._paths: dict[int, AccessPaths] = {}
+        self._inners: dict[tuple[object, ...], Any] = {}
+
+    def keeping_order(self, step: Step, left: Path, right: Path, wanted: Wanted) -> Iterator[Path]:
+        """Yield the joins that read the left input as a stream, and keep its order."""
+        if step.pairs:
+            yield self._hash(step, step.kind, left, right)
+        if not step.pairs or self._context.penalty("hashjoin"):
+            yield self._loop(step, left, right)
+        if step.kind != "FULL" and (relation := self._graph.relations.get(right.mask)) is not None:
+            yield from filter(
+                None, (self._lookup(step, left, relation), self._batched(step, left, relation, wanted))
+            )
+
+    def others(self, step: Step, left: Path, right: Path) -> Iterator[Path]:
+        """Yield the joins that the right input drives, and the merge join."""
+        if step.kind == "FULL":
+            return
+        if merge := self._merge(step, left, right):
+            yield merge
+        swapped = Step("INNER", [(b, a) for a, b in step.pairs], step.others, step.after, step.rows)
+        if step.kind == "INNER":
+            yield from self.keeping_order(swapped, right, left, ALL_ROWS)
+        elif step.pairs:
+            yield self._hash(swapped, _REVERSED[step.kind], right, left)
+        if step.kind == "SEMI" and step.pairs and not step.others and left.mask in self._graph.relations:
+            relation, keys = self._graph.relations[left.mask], self._distinct(right, swapped.pairs)
+            joins = (self._lookup(swapped, keys, relation), self._batched(swapped, keys, relation, ALL_ROWS))
+            yield from filter(None, joins)
+
+    def _distinct(self, path: Path, pairs: list[Pair]) -> Path:
+        keys = tuple(key for key, _ in pairs)
+        rows, cost = self._context.estimator.groups(keys, path.rows), path.cost + path.rows * costs.HASH_BUILD
+        return Path(path.mask, rows, path.startup, cost, 0, _distinct_rows, (path, keys))
+
+    def _path(self, step: Step, left: Path, mask: int, startup: float, run: float, *make: Any) -> Path:
+        """Return a join that streams `left`. The costs are those that it adds."""
+        cost = left.cost + startup + run + step.rows * costs.ROW
+        path = Path(
+            left.mask | mask, step.rows, left.startup + startup, cost, left.ordered, make[0], make[1:]
+        )
+        if step.kind == "FULL":
+            path.ordered = 0
+        if not step.after:
+            return path
+        return Path(path.mask, path.rows, path.startup, cost, path.ordered, _filter_rows, (path, step.after))
+
+    def _hash(self, step: Step, kind: str, probe: Path, build: Path) -> Path:
+        startup = build.cost + build.rows * costs.HASH_BUILD + self._context.penalty("hashjoin")
+        run = probe.rows * costs.HASH_PROBE
+        if spilling := costs.of_spilling(build.rows, self._graph.row_bytes(build.mask)):
+            startup += spilling + probe.rows * costs.SPILL + probe.cost - probe.startup
+            run -= probe.cost - probe.startup
+        path = self._path(
+            step, probe, build.mask, startup, run, _keyed_join, ph.HashJoin, kind, probe, build, step
+        )
+        if kind.startswith("RIGHT"):
+            path.startup, path.ordered = path.cost, 0
+        return path
+
+    def _loop(self, step: Step, left: Path, right: Path) -> Path:
+        startup = right.cost + right.rows * costs.HASH_BUILD + self._context.penalty("nestloop")
+        run = left.rows * (costs.SUBPLAN / 10 + right.rows * costs.ROW)
+        return self._path(step, left, right.mask, startup, run, _loop_join, left, right, step)
+
+    def _merge(self, step: Step, left: Path, right: Path) -> Path | None:
+        """Return a merge join on one of the equalities. It sorts its inputs only if hash joins are switched off."""
+        relations, may_sort = self._graph.relations, self._context.penalty("hashjoin")
+        if not (may_sort or (left.mask in relations and right.mask in relations)):
+            return None
+        pair = next((pair for pair in step.pairs if all(map(_is_plain, pair))), None)
+        if pair is None:
+            return None
+        first, second = self._sorted(left, pair[0]), self._sorted(right, pair[1])
+        others = [*equalities([other for other in step.pairs if other is not pair]), *step.others]
+        step = Step(step.kind, [pair], others, step.after, step.rows)
+        startup = second.cost + self._context.penalty("mergejoin")
+        # Equalities besides the first are checked for each pair of rows.
+        pairs = left.rows * right.rows / max(map(self._graph.distinct, pair)) if others else 0.0
+        run = (left.rows + right.rows) * costs.MERGE + pairs * costs.ROW
+        return self._path(
+            step, first, right.mask, startup, run, _keyed_join, ph.MergeJoin, step.kind, first, second, step
+        )
+
+    def _sorted(self, path: Path, key: Expr) -> Path:
+        column, relation = as_column(key), self._graph.relations.get(path.mask)
+        _, cost = sort_costs(self._context, path.rows, path.startup, path.cost, (), 1.0)
+        if column is not None and relation is not None:
+            plan = self._choose(relation.node, Wanted(((column.id, False),)))
+            if plan.ordering and plan.cost <= cost:
+                return msgspec.structs.replace(leaf(path.mask, plan), ordered=0)
+        return Path(path.mask, path.rows, cost, cost, 0, self._sort_rows, (path, key))
+
+    def _sort_rows(self, below: ph.Physical, key: Expr) -> ph.Physical:
+        return sort_rows(self._context, msgspec.structs.replace(below, ordering=()), [lo.SortItem(key)])
+
+    def _lookup(self, step: Step, left: Path, relation: Relation) -> Path | None:
+        key = (relation.bit, *(id(side) for pair in step.pairs for side in pair), *map(id, step.others))
+        if key not in self._inners:
+            self._inners[key] = self._lookup_path(relation, [*equalities(step.pairs), *step.others])
+        if self._inners[key] is None:
+            return None
+        inner, conditions = self._inners[key]
+        each = inner.cost - inner.startup_cost
+        if step.kind in ("SEMI", "ANTI") and not conditions:
+            each = min(each, costs.SPAN + (each - costs.SPAN) / max(1.0, inner.rows))
+        run = left.rows * each + left.rows // costs.BATCH_ROWS * costs.REQUEST
+        startup = inner.startup_cost + self._context.penalty("nestloop")
+        return self._path(
+            step, left, relation.bit, startup, run, lookup_join, step.kind, left, inner, conditions
+        )
+
+    def _lookup_path(
+        self, relation: Relation, conditions: list[Expr]
+    ) -> tuple[ph.IndexScan, Sequence[Expr]] | None:
+        """Return the index scan for one outer row if the relation is a table. A lookup join checks the scan's filters
+        before its own conditions, so it may reach through a security barrier."""
+        node, guarded = relation.node, tuple[Expr, ...]()
+        if isinstance(node, lo.Filter) and all(columns_of(c) and not is_volatile(c) for c in node.conditions):
+            guarded, node = node.conditions, node.input
+        while isinstance(node, lo.Barrier):
+            node = node.input
+        if not isinstance(node, lo.Scan) or node.members is not None:
+            return None
+        if relation.bit not in self._paths:
+            self._paths[relation.bit] = AccessPaths(self._context, node)
+        found = self._paths[relation.bit].lookup(conditions)
+        return found and (found[0], (*guarded, *found[1]))
+
+    def _batched(self, step: Step, left: Path, relation: Relation, wanted: Wanted) -> Path | None:
+        """Return a join that plans the relation again, for only the keys of a batch of left rows."""
+        node, rows = relation.node, max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
+        if relation.bit in self._paths or isinstance(node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows):
+            return None
+        if rows * costs.KEY > relation.plan.cost + self._context.penalty("hashjoin"):
+            return None
+        size = min(costs.BATCH_ROWS, 4.0 ** round(log2(rows) / 2))
+        for at, (outer, inner) in enumerate(step.pairs):
+            key = (relation.bit, id(inner), outer.type, size)
+            if key not in self._inners:
+                self._inners[key] = self._batch_plan(node, outer, inner, size)
+            if self._inners[key] is not None:
+                plan, param = self._inners[key]
+                startup = plan.startup_cost + self._context.penalty("nestloop")
+                run = (plan.cost + plan.rows * costs.HASH_BUILD) * left.rows / size
+                step = msgspec.structs.replace(
+                    step, pairs=[step.pairs[at], *step.pairs[:at], *step.pairs[at + 1 :]]
+                )
+                make = (_batched_join, left, plan, step, param, wanted.fraction < 0.5)
+                return self._path(
+                    step, left, relation.bit, startup, max(run, plan.cost - plan.startup_cost), *make
+                )
+        return None
+
+    def _batch_plan(
+        self, node: lo.Logical, outer: Expr, inner: Expr, size: float
+    ) -> tuple[ph.Physical, int] | None:
+        context = self._context
+        if (
+            not _is_plain(outer)
+            or len(context.estimator.array_sizes) >= BATCHED_PLANS_MAX
+            or lo.is_volatile_plan(node)
+        ):
+            return None
+        array = Param(array_of(outer.type.base), context.new_param())
+        context.estimator.array_sizes[array] = size
+        plan = self._choose(
+            push(node, [Quantified(BOOL, inner, array, equality(outer, inner).fn, "=", False)]), ALL_ROWS
+        )
+        return (plan, array.index) if seeks(plan, {array.index}) else None
+
+
+def seeks(node: ph.Physical, params: set[int]) -> bool:
+    """Whether any of the parameters bounds an index scan in the plan, or prunes partitions."""
+    exprs: Sequence[Expr] = ()
+    if isinstance(node, ph.IndexScan):
+        exprs = node.bounds.exprs()
+    elif isinstance(node, ph.AppendRows) and isinstance(node.pruning, Pruning):
+        exprs = node.pruning.values
+    found = any(isinstance(part, Param) and part.index in params for expr in exprs for part in walk(expr))
+    return found or any(seeks(below, params) for below in node.inputs())
+
+
+def _is_plain(key: Expr) -> bool:
+    """Whether the values compare, hash and sort as Python's do, and can be computed twice."""
+    return (
+        key.type.kind in ("int", "str", "bytes", "uuid")
+        and group_key(key.type) is None
+        and not is_volatile(key)
+    )
+
+
+# --- building the chosen joins
+
+
+def _shape(kind: str, left: ph.Physical, right: ph.Physical) -> dict[str, Any]:
+    """Return the kind and the rows of a join."""
+    if kind.endswith(("SEMI", "ANTI")):
+        side = right if kind.startswith("RIGHT") else left
+        return {"kind": kind, "layout": side.layout, "width": side.width, "nonnull": side.nonnull}
+    nonnull = [side.nonnull for side, own in ((left, "LEFT"), (right, "RIGHT")) if kind in ("INNER", own)]
+    return {
+        "kind": kind,
+        "layout": left.layout | {column: left.width + slot for column, slot in right.layout.items()},
+        "width": left.width + right.width,
+        "nonnull": frozenset().union(*nonnull),
+    }
+
+
+def _keyed_join(
+    method: Callable[..., ph.Physical],
+    kind: str,
+    left: ph.Physical,
+    right: ph.Physical,
+    step: Step,
+    **more: Any,
+) -> ph.Physical:
+    left_keys, right_keys = zip(*step.pairs, strict=True)
+    keys = {"left_keys": left_keys, "right_keys": right_keys}
+    return method(
+        left=left, right=right, conditions=tuple(step.others), **keys, **_shape(kind, left, right), **more
+    )
+
+
+def _batched_join(
+    left: ph.Physical, right: ph.Physical, step: Step, param: int, stops_early: bool
+) -> ph.Physical:
+    return _keyed_join(ph.BatchedJoin, step.kind, left, right, step, param=param, stops_early=stops_early)
+
+
+def _loop_join(left: ph.Physical, right: ph.Physical, step: Step) -> ph.Physical:
+    conditions = (*equalities(step.pairs), *step.others)
+    return ph.LoopJoin(left=left, right=right, conditions=conditions, **_shape(step.kind, left, right))
+
+
+def lookup_join(
+    kind: str, left: ph.Physical, inner: ph.IndexScan, conditions: Sequence[Expr]
+) -> ph.LookupJoin:
+    """Return a lookup join without estimates."""
+    return ph.LookupJoin(left=left, inner=inner, conditions=tuple(conditions), **_shape(kind, left, inner))
+
+
+def _filter_rows(below: ph.Physical, conditions: Sequence[Expr]) -> ph.Physical:
+    return ph.FilterRows(conditions=tuple(conditions), **above(below))
+
+
+def _distinct_rows(below: ph.Physical, keys: tuple[Expr, ...]) -> ph.Physical:
+    return ph.DistinctRows(keys=keys, **above(below))

@@ -1,0 +1,166 @@
+"""The search for a join order, by dynamic programming over sets of relations.
+
+The search first lists the pairs of sets to try. Up to `EXHAUSTIVE_RELATIONS` those are all connected pairs. Beyond
+that, they are the steps of greedy sequences, each of which begins at another relation and always adds the one that
+leaves the fewest rows. Sets are joined without a condition only where the graph has no other way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import reduce
+from itertools import takewhile
+from operator import or_
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.sql.bridge import yield_point
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.context import Chooser, PlanContext, Wanted
+from txndb.sql.optimizer.joins.graph import JoinGraph, Relation, Step, bits
+from txndb.sql.optimizer.joins.methods import JoinMethods, Path, leaf
+from txndb.sql.optimizer.sorting import sort_costs
+from txndb.sql.plan.logical import Join
+from txndb.sql.plan.physical import Physical
+
+EXHAUSTIVE_RELATIONS: Final = 10
+EXHAUSTIVE_PAIRS: Final = 2500
+"""This admits a star of ten relations. Only a dense graph has more pairs."""
+GREEDY_STEPS: Final = 300
+"""The greedy sequences together have about this many steps."""
+GAIN_MIN: Final = 10.0
+"""A later path must save this much. So tiny inputs are joined in the order in which they were written."""
+
+
+class JoinSearch:
+    """Plans one block of joins."""
+
+    def __init__(self, context: PlanContext, choose: Chooser, join: Join) -> None:
+        self._context, self._choose = context, choose
+        self._graph = graph = JoinGraph(context, choose, join)
+        self._methods = JoinMethods(context, choose, graph)
+        self._neighbors = self._connect()
+        self._steps: list[tuple[int, int, Step]] = []
+        self._cheapest = {bit: leaf(bit, relation.plan) for bit, relation in graph.relations.items()}
+        context.has_choices |= bool(context.tables)
+        for left, right in self._exhaustive_pairs() or self._greedy_pairs():
+            yield_point(50)
+            self._try(left, right)
+
+    def _try(self, left: int, right: int) -> None:
+        step, both = self._graph.step(left, right), left | right
+        self._steps.append((left, right, step))
+        first, second, best = self._cheapest[left], self._cheapest[right], self._cheapest.get(both)
+        paths = list(self._methods.keeping_order(step, first, second, Wanted()))
+        if not self._graph.is_rigid:
+            paths += self._methods.others(step, first, second)
+        for path in paths:
+            if best is None or path.cost + GAIN_MIN < best.cost:
+                best = self._cheapest[both] = path
+
+    def best(self, wanted: Wanted) -> Physical:
+        """Return the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
+        best = self._cheapest[self._graph.all]
+        if wanted.order or wanted.fraction < 1.0:
+            streaming = self._streaming(wanted)
+            if streaming is not None and (
+                streaming.ordered or self._value(streaming, wanted) < self._value(best, wanted)
+            ):
+                best = streaming
+        return replace(best.build(), ordering=wanted.order[: best.ordered])
+
+    def _streaming(self, wanted: Wanted) -> Path | None:
+        """Search again, for a pipeline whose first relation provides the order or can stop early."""
+        graph = self._graph
+        drivers = [graph.relations[1]] if graph.is_rigid else graph.relations.values()
+        best = {
+            one.bit: path for one in drivers if one.kind == "INNER" and (path := self._driver(one, wanted))
+        }
+        for left, right, step in self._steps:
+            yield_point(20)
+            options = [(left, right, step)] if left in best else []
+            if right in best and not graph.is_rigid:
+                options.append((right, left, graph.step(right, left)))
+            for outer, inner, own in options:
+                paths = [*self._methods.keeping_order(own, best[outer], self._cheapest[inner], wanted)]
+                paths += filter(None, [best.get(left | right)])
+                best[left | right] = min(reversed(paths), key=lambda path: self._value(path, wanted))
+        return best.get(graph.all)
+
+    def _driver(self, relation: Relation, wanted: Wanted) -> Path | None:
+        own = ((self._graph.equivalent(column, relation), descending) for column, descending in wanted.order)
+        order = tuple((c, d) for c, d in takewhile(lambda key: key[0] is not None, own) if c is not None)
+        if wanted.order and not order:
+            return None
+        plan = self._choose(relation.node, Wanted(order, wanted.fraction))
+        return leaf(relation.bit, plan) if plan.ordering or not wanted.order else None
+
+    def _value(self, path: Path, wanted: Wanted) -> float:
+        startup, cost = path.startup, path.cost
+        if path.ordered < len(wanted.order):
+            presorted = wanted.order[: path.ordered]
+            startup, cost = sort_costs(self._context, path.rows, startup, cost, presorted, wanted.fraction)
+        return costs.for_fraction(startup, cost, wanted.fraction)
+
+    # --- the pairs to try
+
+    def _connect(self) -> dict[int, int]:
+        """Return the relations that share a condition with each relation."""
+        neighbors = dict.fromkeys(self._graph.relations, 0)
+        for edge in self._graph.edges():
+            for bit in bits(edge):
+                neighbors[bit] |= edge ^ bit
+        return neighbors
+
+    def _touch(self, mask: int) -> int:
+        """Return the other relations that share a condition with a set."""
+        return reduce(or_, (self._neighbors[bit] for bit in bits(mask))) & ~mask
+
+    def _ordered(self, a: int, b: int) -> tuple[int, int] | None:
+        """Return two sets in an order in which they can be joined, if there is one."""
+        return next((pair for pair in ((a, b), (b, a)) if self._graph.may_join(*pair)), None)
+
+    def _exhaustive_pairs(self) -> list[tuple[int, int]]:
+        """Return all pairs, with the parts of each set before it, or nothing if there are too many."""
+        graph = self._graph
+        if len(graph.relations) > EXHAUSTIVE_RELATIONS:
+            return []
+        around = {bit: self._touch(bit) for bit in graph.relations}
+        pairs: list[tuple[int, int]] = []
+        for mask in range(3, graph.all + 1):
+            yield_point()
+            lowest, before = mask & -mask, len(pairs)
+            right = rest = mask ^ lowest
+            while right:
+                left = mask ^ right
+                if right in around and left in around:
+                    # Only sets that have nothing left to join with form a cross product.
+                    if (around[left] & right or not (around[left] or around[right])) and (
+                        pair := self._ordered(left, right)
+                    ):
+                        pairs.append(pair)
+                right = (right - 1) & rest
+            if len(pairs) > EXHAUSTIVE_PAIRS:
+                return []
+            if len(pairs) > before:
+                around[mask] = self._touch(mask)
+        return pairs if graph.all in around else []
+
+    def _greedy_pairs(self) -> list[tuple[int, int]]:
+        graph = self._graph
+        starts = sorted((bit for bit in graph.relations if not bit & graph.special), key=graph.rows)
+        count = max(1, GREEDY_STEPS // len(graph.relations))
+        pairs = {pair: None for start in starts[:count] for pair in self._sequence(start)}
+        return sorted(pairs, key=lambda pair: (pair[0] | pair[1]).bit_count())
+
+    def _sequence(self, joined: int) -> Iterator[tuple[int, int]]:
+        graph = self._graph
+        around = self._neighbors[joined]
+        while joined != graph.all:
+            yield_point(len(graph.relations))
+            valid = [bit for bit in bits(around & ~joined) if graph.may_join(joined, bit)]
+            valid = valid or [bit for bit in bits(graph.all ^ joined) if graph.may_join(joined, bit)]
+            best = min((graph.rows(joined | bit), bit) for bit in valid)[1]
+            yield joined, best
+            joined, around = joined | best, around | self._neighbors[best]

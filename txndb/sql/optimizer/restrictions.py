@@ -1,0 +1,183 @@
+"""Restrictions: what conditions say about single columns, in the forms that indexes and statistics can answer."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from operator import lt
+from typing import Any, Literal
+
+import msgspec
+
+from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
+from txndb.sql.plan.expr import (
+    And,
+    Call,
+    Col,
+    Const,
+    Expr,
+    InList,
+    IsTest,
+    MinMax,
+    Not,
+    Or,
+    Quantified,
+    columns_of,
+    conjuncts,
+    is_volatile,
+)
+from txndb.sql.plan.physical import OPEN_BOUND
+from txndb.sql.types import sort_key
+from txndb.sql.types.core import BOOL, TEXT, TEXT_OIDS, type_by_oid
+from txndb.sql.types.text.patterns import like_prefix
+
+Kind = Literal["equal", "null", "list", "array", "low", "high"]
+_BOUNDS: dict[str, Kind] = {"=": "equal", ">": "low", ">=": "low", "<": "high", "<=": "high"}
+
+
+class Restriction(msgspec.Struct, frozen=True, eq=False):
+    """A consequence of the condition `source` for one column. With `exact`, it is all that the condition says."""
+
+    column: Col
+    kind: Kind
+    values: tuple[Expr, ...]
+    source: Expr
+    exact: bool = True
+    inclusive: bool = True
+    following: tuple[Col, ...] = ()
+    """The further columns of a row comparison, each of which has its value in `values`."""
+
+
+class RestrictionFinder:
+    """Finds the restrictions on some columns. Any other column counts as a value. `indexed` pairs the hidden columns
+    of indexes with their expressions."""
+
+    def __init__(self, own: Collection[int], indexed: Sequence[tuple[Col, Expr]] = ()) -> None:
+        self._own = own
+        self._indexed = indexed
+
+    def column(self, expr: Expr) -> Col | None:
+        """Return the column whose keys compare as the expression does. Of equal index expressions the first counts."""
+        stripped = strip_widening(expr)
+        if isinstance(stripped, Col):
+            return stripped if stripped.id in self._own else None
+        return next((column for column, known in self._indexed if known in (expr, stripped)), None)
+
+    def all(self, conditions: Iterable[Expr]) -> list[Restriction]:
+        """Return the restrictions that follow from the conditions."""
+        return [found for condition in conditions for found in self._of(condition)]
+
+    def _is_value(self, expr: Expr) -> bool:
+        return not any(i in self._own for i in columns_of(expr)) and not is_volatile(expr)
+
+    def _compared(self, side: Expr, values: Iterable[Expr]) -> Col | None:
+        column = self.column(side)
+        if column is None or not all(sorts_alike(column.type, v.type) and self._is_value(v) for v in values):
+            return None
+        return column
+
+    def _of(self, condition: Expr) -> Iterator[Restriction]:
+        match condition:
+            case Call(operator=True, args=(left, right)) if condition.name in COMMUTED:
+                for side, name, value in (
+                    (left, condition.name, right),
+                    (right, COMMUTED[condition.name], left),
+                ):
+                    if column := self._compared(side, (value,)):
+                        yield Restriction(column, _BOUNDS[name], (value,), condition, inclusive="=" in name)
+                        break
+            case Call(name="~~" | "^@" | "starts_with", args=(side, value)) if side.type.oid in TEXT_OIDS:
+                if (column := self._compared(side, (value,))) and not isinstance(condition.fn, RoutineCall):
+                    yield from _prefix_range(column, value, condition)
+            case InList() if column := self._compared(condition.arg, condition.items):
+                yield Restriction(column, "list", condition.items, condition)
+            case Quantified(name="=", all=False, array=array) if self._is_value(array):
+                if column := self._compared(condition.left, (Const(type_by_oid(array.type.element), None),)):
+                    yield Restriction(column, "array", (array,), condition)
+            case IsTest(test="NULL") if (
+                column := self.column(condition.arg)
+            ) and column.type.kind != "record":
+                if condition.negated:
+                    yield Restriction(column, "low", (Const(column.type, OPEN_BOUND),), condition)
+                else:
+                    yield Restriction(column, "null", (), condition)
+            case Or():
+                yield from self._lists(condition)
+                yield from self._row_comparison(condition)
+            case _:
+                yield from self._boolean(condition)
+
+    def _boolean(self, condition: Expr) -> Iterator[Restriction]:
+        tested, value = condition, True
+        if isinstance(condition, Not):
+            tested, value = condition.arg, False
+        elif isinstance(condition, IsTest) and condition.test in ("TRUE", "FALSE") and not condition.negated:
+            tested, value = condition.arg, condition.test == "TRUE"
+        if column := self.column(tested):
+            yield Restriction(column, "equal", (Const(BOOL, value),), condition)
+
+    def _lists(self, condition: Or) -> Iterator[Restriction]:
+        """`a = 1 OR (a = 2 AND …)` restricts `a` to a list."""
+        lists: dict[Col, list[Restriction]] | None = None
+        exact = True
+        for arg in condition.args:
+            terms = conjuncts(arg)
+            found = {one.column: one for one in self.all(terms) if one.kind in ("equal", "list")}
+            exact = exact and len(terms) == 1 and all(one.exact for one in found.values())
+            lists = {column: [] for column in found} if lists is None else lists
+            lists = {column: members for column, members in lists.items() if column in found}
+            if not lists:
+                return
+            for column, members in lists.items():
+                members.append(found[column])
+        for column, members in (lists or {}).items():
+            yield Restriction(
+                column, "list", tuple(v for one in members for v in one.values), condition, exact
+            )
+
+    def _row_comparison(self, condition: Or) -> Iterator[Restriction]:
+        """Recognize `a < x OR (a = x AND b < y)`, which is also how `(a, b) < (x, y)` is bound."""
+        if len(condition.args) != 2 or not isinstance(condition.args[1], And):
+            return
+        first, terms = self.all(condition.args[:1]), conjuncts(condition.args[1])
+        tie = self.all(terms[:1])
+        if len(first) != 1 or len(tie) != 1 or not (first[0].exact and first[0].kind in ("low", "high")):
+            return
+        (bound,), (equal,) = first, tie
+        if equal.kind != "equal" or equal.column != bound.column or is_open(bound):
+            return
+        values, following = bound.values, tuple[Col, ...]()
+        if equal.values != bound.values:  # two literals that are written alike are two parameters
+            key = sort_key(bound.column.type)
+            less = lt if key is None else lambda a, b: key(a) < key(b)
+            values = (MinMax(values[0].type, (*values, *equal.values), bound.kind == "high", less),)
+        elif not bound.inclusive:
+            rest = (one for one in self.all(terms[1:]) if one.kind == bound.kind and _is_plain(one))
+            if (more := next(rest, None)) is not None:
+                values, following = (*values, *more.values), (more.column, *more.following)
+        yield Restriction(bound.column, bound.kind, values, condition, exact=False, following=following)
+
+
+def is_open(bound: Restriction) -> bool:
+    """Whether the bound only excludes NULL."""
+    return isinstance(bound.values[0], Const) and bound.values[0].value is OPEN_BOUND
+
+
+def _is_plain(bound: Restriction) -> bool:
+    return not is_open(bound) and (bound.exact or isinstance(bound.source, Or))
+
+
+def _prefix_range(column: Col, pattern: Expr, condition: Call) -> Iterator[Restriction]:
+    prefix = Call(TEXT, "like_prefix", (pattern,), like_prefix) if condition.name == "~~" else pattern
+    yield Restriction(column, "low", (prefix,), condition, exact=False)
+    end = Call(TEXT, "prefix_end", (prefix,), _prefix_end)
+    yield Restriction(column, "high", (end,), condition, exact=False, inclusive=False)
+
+
+def _prefix_end(prefix: str) -> Any:
+    """Return the least text that is greater than all that begin with the prefix."""
+    prefix = prefix.rstrip("\U0010ffff")
+    if not prefix:
+        return OPEN_BOUND
+    last = ord(prefix[-1]) + 1
+    return prefix[:-1] + chr(0xE000 if last == 0xD800 else last)

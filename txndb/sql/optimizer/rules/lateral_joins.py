@@ -1,0 +1,82 @@
+"""LATERAL and scalar subqueries become joins. An aggregate subquery is grouped by the columns that correlate it.
+
+A subquery with LIMIT stays as it is, and so does a scalar one that might return several rows.
+
+    SELECT d.title, (SELECT count(*) FROM emp e WHERE e.dept = d.id) FROM dept d
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.sql.optimizer.conditions import as_column, join_pair, may_fail, substitute
+from txndb.sql.optimizer.decorrelate import Correlation, can_fail
+from txndb.sql.optimizer.properties import has_own_order, ids_of, matches_once
+from txndb.sql.optimizer.rules.push_filters import push_filters
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, is_volatile
+
+JOINS_MAX: Final = 20
+"""Further subqueries of a statement are left alone, which bounds the work of planning."""
+
+
+def lateral_joins(plan: lo.Logical) -> lo.Logical:
+    """Turn correlated subqueries into joins, and push down the conditions that they held back."""
+    count = 0
+
+    def visit(node: lo.Logical) -> lo.Logical:
+        nonlocal count
+        if isinstance(node, lo.Apply) and node.outer and count < JOINS_MAX and (join := _as_join(node)):
+            count += 1
+            return join
+        return node
+
+    plan = lo.transform_up(plan, visit)
+    return push_filters(plan) if count else plan
+
+
+def _as_join(node: lo.Apply) -> lo.Logical | None:
+    if node.kind not in ("scalar", "lateral", "lateral-left"):
+        return None
+    top = node.subplan
+    if isinstance(top, lo.Project) and isinstance(top.input, lo.Aggregation) and not top.input.keys:
+        return _grouped(node, top, top.input)
+    found = Correlation(node).for_join(top)
+    if found is None or (node.kind == "scalar" and not matches_once(*found)):
+        return None
+    join = _join(node, "INNER" if node.kind == "lateral" else "LEFT", *found)
+    return lo.project(
+        join, node.columns, {node.columns[-1].id: top.columns[0]} if node.kind == "scalar" else None
+    )
+
+
+def _join(node: lo.Apply, kind: lo.JoinKind, right: lo.Logical, conditions: list[Expr]) -> lo.Join:
+    return lo.make_join(kind, node.input, right, conditions, keeps_order=has_own_order(node.input))
+
+
+def _grouped(node: lo.Apply, top: lo.Project, total: lo.Aggregation) -> lo.Logical | None:
+    """Join the input with the subquery's groups. A row without a group gets the aggregates of no rows."""
+    correlation = Correlation(node)
+    found = correlation.for_join(total.input)
+    if (
+        found is None
+        or any(map(correlation.is_correlated, total.aggregates))
+        or any(map(is_volatile, top.exprs))
+    ):
+        return None
+    rows, conditions = found
+    pairs = [join_pair(condition, ids_of(rows)) for condition in conditions]
+    sides = [pair and as_column(pair[1]) for pair in pairs]
+    keys = tuple(dict.fromkeys(side for side in sides if isinstance(side, Col)))
+    groups = lo.Aggregation((*keys, *total.columns), rows, keys, total.aggregates)
+    if not all(sides) or can_fail(groups) or (node.may_fail and any(map(may_fail, top.exprs))):
+        return None
+    counts: dict[int, Expr] = {
+        column.id: Coalesce(column.type, (column, Const(column.type, 0)))
+        for column, call in zip(total.columns, total.aggregates, strict=True)
+        if call.name == "count"
+    }
+    made = node.columns[len(node.input.columns) :]
+    exprs = (correlation.over_input(substitute(expr, counts)) for expr in top.exprs)
+    computed = {column.id: expr for column, expr in zip(made, exprs, strict=True)}
+    return lo.project(_join(node, "LEFT", groups, conditions), node.columns, computed)

@@ -1,0 +1,44 @@
+"""An OR over both sides of a join also restricts each side, if every branch says something about that side alone.
+
+SELECT e.name FROM emp e JOIN dept d ON e.dept = d.boss WHERE (d.id = 1 AND e.id = 2) OR (d.id = 3 AND e.id = 4)
+
+PLAN
+"""
+
+from __future__ import annotations
+
+from txndb.sql.optimizer.conditions import all_of, may_fail
+from txndb.sql.optimizer.properties import ids_of
+from txndb.sql.optimizer.rules.push_filters import push
+from txndb.sql.plan.expr import Expr, Or, columns_of, conjuncts
+from txndb.sql.plan.logical import Join, Logical
+from txndb.sql.types.core import BOOL
+
+
+def or_restrictions(plan: Logical) -> Logical:
+    """Push the restrictions that join conditions imply. The conditions themselves stay."""
+    inputs = plan.inputs()
+    if isinstance(plan, Join) and plan.kind != "FULL":
+        left, right = inputs
+        if plan.kind in ("INNER", "RIGHT", "SEMI"):
+            left = push(left, _implied(plan, left))
+        if plan.kind != "RIGHT":
+            right = push(right, _implied(plan, right))
+        inputs = left, right
+    return plan.with_inputs(tuple(map(or_restrictions, inputs)))
+
+
+def _implied(join: Join, side: Logical) -> list[Expr]:
+    ids = ids_of(side)
+    found = (_about(condition, ids) for condition in join.conditions if isinstance(condition, Or))
+    return [condition for condition in found if condition is not None]
+
+
+def _about(condition: Expr, ids: set[int]) -> Expr | None:
+    """Return a condition on the columns `ids` that follows from the given one, if there is any."""
+    if set() < columns_of(condition).keys() <= ids and not may_fail(condition):
+        return condition
+    if not isinstance(condition, Or):
+        return None
+    branches = [[one for term in conjuncts(arg) if (one := _about(term, ids))] for arg in condition.args]
+    return Or(BOOL, tuple(map(all_of, branches))) if all(branches) else None

@@ -1,0 +1,53 @@
+"""LIMIT, with its ORDER BY, moves below whatever keeps each row as one row: projections, subqueries in the select list,
+and a LEFT JOIN to a unique key. These then run only for the rows that are returned.
+
+Volatile expressions stay where they are, and so does whatever the sort needs.
+
+    SELECT upper(e.name), d.title FROM emp e LEFT JOIN dept d ON d.id = e.dept ORDER BY e.hired LIMIT 3
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.sql.optimizer.conditions import substitute
+from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of, matches_once
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan.expr import columns_of, is_volatile
+
+
+def push_limits(plan: lo.Logical) -> lo.Logical:
+    """Push each limit down."""
+    return lo.transform_up(plan, _visit)
+
+
+def _visit(node: lo.Logical) -> lo.Logical:
+    if not isinstance(node, lo.Limit) or node.limit is None or any(map(is_volatile, lo.exprs_of(node))):
+        return node
+    below = node.input
+    if isinstance(below, lo.Project) and not any(map(is_volatile, below.exprs)):
+        return below.with_inputs((_visit(node.with_inputs((below.input,))),))
+    items = below.items if isinstance(below, lo.Sort) else ()
+    if any(is_volatile(item.expr) for item in items):
+        return node
+    return _push(node, items, below.input if isinstance(below, lo.Sort) else below)
+
+
+def _push(limit: lo.Limit, items: tuple[lo.SortItem, ...], node: lo.Logical) -> lo.Logical:
+    """Return the plan of `node`, sorted by `items` and limited."""
+    read = {i for item in items for i in columns_of(item.expr)}
+    match node:
+        case lo.Project() if not any(map(is_volatile, node.exprs)):
+            made = node.definitions()
+            lower = tuple(replace(item, expr=substitute(item.expr, made)) for item in items)
+            return node.with_inputs((_push(limit, lower, node.input),))
+        case lo.Apply(first=False) if not node.kind.startswith("lateral") and read <= ids_of(node.input):
+            if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
+                return node.with_inputs((_push(limit, items, node.input), node.subplan))
+        case lo.Join(kind="LEFT") if read <= ids_of(node.left) and matches_once(node.right, node.conditions):
+            if not lo.is_volatile_plan(node) and not has_locks(node.right):
+                left = _push(limit, items, node.left)
+                return lo.make_join(
+                    "LEFT", left, node.right, node.conditions, keeps_order=has_own_order(left)
+                )
+    return limit.with_inputs((lo.Sort(node.columns, node, items) if items else node,))

@@ -1,0 +1,75 @@
+"""Transitive equalities: `a = b AND a = 3` implies `b = 3`, which is pushed to the other side of the join.
+
+The search for a join order derives `a = c` from `a = b AND b = c` itself (`joins.graph`).
+
+    SELECT e.name FROM dept d JOIN emp e ON e.dept = d.id WHERE d.id = 3
+"""
+
+from __future__ import annotations
+
+from txndb.sql.optimizer.conditions import as_column, equality, join_pair, may_fail, sorts_alike
+from txndb.sql.optimizer.properties import constant_columns, ids_of
+from txndb.sql.optimizer.rules.push_filters import push
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan.expr import Col, Expr
+
+Pair = tuple[Col, Col]
+
+
+def transitive_equalities(plan: lo.Logical) -> lo.Logical:
+    """Carry constant values across the equalities of joins, from the top down."""
+    inputs = plan.inputs()
+    if isinstance(plan, lo.Join) and plan.kind != "FULL":
+        left, right = inputs
+        pairs = _pairs(plan)
+        if plan.kind != "RIGHT":
+            right = _carry(left, right, pairs)
+        if plan.kind in ("INNER", "RIGHT", "SEMI"):
+            left = _carry(right, left, [(b, a) for a, b in pairs])
+        inputs = left, right
+    return plan.with_inputs(tuple(map(transitive_equalities, inputs)))
+
+
+def _pairs(join: lo.Join) -> list[Pair]:
+    """Return the left and right columns that the join equates."""
+    ids = ids_of(join.right)
+    sides = (map(as_column, pair) for condition in join.conditions if (pair := join_pair(condition, ids)))
+    return [(a, b) for a, b in sides if a is not None and b is not None]
+
+
+def _carry(source: lo.Logical, target: lo.Logical, pairs: list[Pair]) -> lo.Logical:
+    known = _constants(source) if pairs else {}
+    implied = [(b, known[a.id]) for a, b in pairs if a.id in known and sorts_alike(b.type, known[a.id].type)]
+    present = _stated(target) if implied else set()
+    return push(target, [equality(b, value) for b, value in implied if b.id not in present])
+
+
+def _stated(node: lo.Logical) -> set[int]:
+    """Return the columns that a scan or filter of the plan equates with a constant."""
+    parts = (one for one in lo.walk_plan(node) if isinstance(one, lo.Scan | lo.Filter))
+    return {i for one in parts for i in constant_columns(lo.exprs_of(one))}
+
+
+def _constants(node: lo.Logical) -> dict[int, Expr]:
+    """Return the value that a column has in all rows, by the column's id. The value can be computed above the plan."""
+    match node:
+        case lo.Scan():
+            return {i: value for i, value in constant_columns(node.filters).items() if not may_fail(value)}
+        case lo.Filter() | lo.Barrier() | lo.Sort() | lo.Limit() | lo.Distinct() | lo.Window():
+            return _constants(node.input)
+        case lo.Apply(first=False):
+            return _constants(node.input)
+        case lo.Project() | lo.Aggregation():
+            below = _constants(node.input)
+            made = zip(node.columns, node.exprs if isinstance(node, lo.Project) else node.keys, strict=False)
+            return {column.id: below[e.id] for column, e in made if isinstance(e, Col) and e.id in below}
+        case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
+            return _constants(node.left)
+        case lo.Join(kind="INNER"):
+            known = _constants(node.left) | _constants(node.right)
+            for pair in _pairs(node) if known else ():
+                for a, b in (pair, pair[::-1]):
+                    if a.id in known:
+                        known.setdefault(b.id, known[a.id])
+            return known
+    return {}

@@ -1,0 +1,146 @@
+"""Planning of sorts and limits."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.calls import has_side_effects
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.context import ALL_ROWS, Chooser, Order, PlanContext, Wanted, above
+from txndb.sql.optimizer.properties import has_own_order
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import Col, Expr, is_volatile
+from txndb.sql.types.core import BPCHAR, INT8
+
+LIMIT_DEFAULT: Final = 50.0
+
+
+def as_order(context: PlanContext, items: Sequence[lo.SortItem], rows: ph.Physical) -> Order:
+    """Return the leading keys of a sort of `rows` that an index might provide."""
+    order = []
+    for item in items:
+        column = context.estimator.column(item.expr)
+        if column is None or BPCHAR.oid in (column.type.oid, item.expr.type.oid):
+            break
+        if item.nulls_first != item.descending and column.id not in rows.nonnull:
+            break
+        order.append((column.id, item.descending))
+    return tuple(order)
+
+
+def common_prefix(a: Order, b: Order) -> Order:
+    """Return the leading keys that two orders share."""
+    return a[: next((at for at, (x, y) in enumerate(zip(a, b, strict=False)) if x != y), min(len(a), len(b)))]
+
+
+def sort_costs(
+    context: PlanContext, rows: float, startup: float, cost: float, presorted: Order, fraction: float
+) -> tuple[float, float]:
+    """Return the startup and total cost of sorting the rows of a plan, which are in the order `presorted` already."""
+    if not presorted or context.penalty("incremental_sort"):
+        total = cost + costs.of_sort(rows, rows * fraction) + context.penalty("sort")
+        return total, total
+    groups = context.estimator.groups([Col(INT8, column) for column, _ in presorted], rows)
+    run = cost - startup + costs.of_sort(rows, rows / groups)
+    return startup + run / groups, startup + run
+
+
+def cost_with_sort(context: PlanContext, plan: ph.Physical, wanted: Wanted) -> float:
+    """Return the cost of the wanted rows, including a sort for the part of their order that the plan lacks."""
+    if len(plan.ordering) == len(wanted.order):
+        return wanted.cost_of(plan)
+    startup, total = sort_costs(
+        context, plan.rows, plan.startup_cost, plan.cost, plan.ordering, wanted.fraction
+    )
+    return costs.for_fraction(startup, total, wanted.fraction)
+
+
+def sort_rows(
+    context: PlanContext, below: ph.Physical, items: Sequence[lo.SortItem], fraction: float = 1.0
+) -> ph.Physical:
+    """Sort rows by the items, unless `below.ordering`, which is a leading part of them, has them all."""
+    if len(below.ordering) == len(items):
+        return below
+    presorted = () if context.penalty("incremental_sort") else below.ordering
+    startup, total = sort_costs(context, below.rows, below.startup_cost, below.cost, presorted, fraction)
+    fields = above(below, startup_cost=startup, cost=total, ordering=as_order(context, items, below))
+    return ph.SortRows(items=tuple(items), presorted=len(presorted), **fields)
+
+
+def plan_sort(context: PlanContext, choose: Chooser, node: lo.Sort, wanted: Wanted) -> ph.Physical:
+    """Choose between sorting the cheapest plan, and a plan that has the order or begins it."""
+    cheapest = choose(node.input, ALL_ROWS)
+    best = sort_rows(context, cheapest, node.items, wanted.fraction)
+    if order := as_order(context, node.items, cheapest):
+        below = choose(node.input, Wanted(order, wanted.fraction))
+        other = sort_rows(context, below, node.items, wanted.fraction)
+        if (
+            not below.ordering
+            and wanted.fraction < 1.0
+            and (members := _ordered_members(below, len(node.items)))
+        ):
+            cost = sum(Wanted((), wanted.fraction * len(members)).cost_of(member) for member in members)
+            other = replace(other, startup_cost=cost, cost=cost)
+        context.has_choices |= bool(below.ordering) and below.rows > 1
+        best = other if wanted.cost_of(other) <= wanted.cost_of(best) else best
+    return replace(best, ordering=common_prefix(order, wanted.order))
+
+
+def _ordered_members(below: ph.Physical, keys: int) -> Sequence[ph.Physical]:
+    """Return the members of an Append if each of them has all of the order that was asked for."""
+    if isinstance(below, ph.ProjectRows):
+        return _ordered_members(below.input, keys)
+    is_ordered = isinstance(below, ph.AppendRows) and all(len(m.ordering) == keys for m in below.members)
+    return below.inputs() if is_ordered else ()
+
+
+def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wanted) -> ph.Physical:
+    """Plan the input for the fraction of its rows that the limit lets through."""
+    bounds = tuple(bound for bound in (node.limit, node.offset) if bound is not None)
+    rows = choose(node.input, ALL_ROWS).rows
+    count = rows
+    if node.limit is not None:
+        count = min(rows, context.estimator.values.estimate(bounds, _rows_read, LIMIT_DEFAULT, 1.0))
+    inner = Wanted(wanted.order if has_own_order(node.input) else (), count / rows * wanted.fraction)
+    below = choose(node.input, inner)
+    if node.limit is not None and not any(map(is_volatile, bounds)):  # each operator evaluates them again
+        below = push_limit(below, bounds)
+    estimates = {"rows": count, "cost": costs.for_fraction(below.startup_cost, below.cost, count / rows)}
+    # Project only the rows that are returned, unless side effects must also happen for those that OFFSET skips.
+    if isinstance(below, ph.ProjectRows) and (node.offset is None or not has_side_effects(below.exprs)):
+        limited = ph.LimitRows(limit=node.limit, offset=node.offset, **above(below.input, **estimates))
+        return replace(below, input=limited, **estimates)
+    return ph.LimitRows(limit=node.limit, offset=node.offset, **above(below, **estimates))
+
+
+def _rows_read(limit: Any, offset: Any = None) -> float:
+    return 1e18 if limit is None else max(1.0, float(limit + (offset or 0)))
+
+
+def may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
+    """Whether locked rows are left out, so that a limit says nothing about how many rows have to be read."""
+    return not all(target.nowait for target in targets)
+
+
+def push_limit(node: ph.Physical, bounds: tuple[Expr, ...]) -> ph.Physical:
+    """Push a limit, the sum of `bounds`, down into scans and sorts."""
+    match node:
+        case ph.SortRows() if _ordered_members(node.input, len(node.items)):
+            return replace(node, limit=bounds, input=push_limit(node.input, bounds))
+        case ph.AppendRows():
+            return replace(node, members=tuple(push_limit(member, bounds) for member in node.members))
+        case ph.SetOperation(op="UNION", all=True):
+            return replace(node, left=push_limit(node.left, bounds), right=push_limit(node.right, bounds))
+        case ph.ClaimedRows() if not may_skip(node.targets):
+            return replace(node, limit=bounds, input=push_limit(node.input, bounds))
+        case ph.IndexScan() | ph.SortRows() | ph.ClaimedRows():
+            return replace(node, limit=bounds)
+        case ph.ProjectRows():
+            return replace(node, input=push_limit(node.input, bounds))
+        case ph.LookupJoin(kind="LEFT") | ph.HashJoin(kind="LEFT"):
+            return replace(node, left=push_limit(node.left, bounds))
+    return node

@@ -1,0 +1,119 @@
+"""Planning of the subqueries that no rule has turned into joins."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.conditions import join_pair
+from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext, Wanted, above, compact
+from txndb.sql.optimizer.decorrelate import Correlation
+from txndb.sql.optimizer.joins.methods import lookup_join, seeks
+from txndb.sql.optimizer.properties import ids_of
+from txndb.sql.optimizer.sorting import push_limit
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import Col, Const, columns_of
+from txndb.sql.types.core import INT8
+
+
+def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wanted) -> ph.Physical:
+    """Plan a subquery that runs for each row of the input, or once if it is not correlated."""
+    own = ids_of(node.input)
+    known = next((at for at, (column, _) in enumerate(wanted.order) if column not in own), len(wanted.order))
+    below = choose(node.input, Wanted(wanted.order[:known], wanted.fraction))
+    subplan = choose(node.subplan, ALL_ROWS)
+    if node.kind == "exists":
+        first = Wanted((), 1.0 / subplan.rows)
+        subplan = push_limit(choose(node.subplan, first), (Const(INT8, 1),))
+        subplan = replace(subplan, cost=first.cost_of(subplan))
+    made = node.columns[len(node.input.columns) :]
+    is_lateral = node.kind.startswith("lateral")
+    rows = below.rows * (subplan.rows if is_lateral else 1.0)
+    if not context.penalty("nestloop") and (join := _as_lookup_join(node, below, subplan)) is not None:
+        cost = below.cost + subplan.startup_cost + below.rows * (costs.SPAN + subplan.rows * costs.FETCH)
+        return replace(join, rows=rows, startup_cost=below.startup_cost, cost=cost, ordering=below.ordering)
+    subplan = compact(subplan, node.subplan.columns)
+    keyed = _hashed_subplan(choose, node, subplan) if node.kind in ("exists", "set") and node.outer else None
+    runs = context.estimator.groups([column for column, _ in node.outer], below.rows)
+    work = runs * (subplan.cost + costs.SUBPLAN)
+    if keyed is not None:
+        work = min(work, keyed.subplan.cost + below.rows * costs.HASH_PROBE)
+    changed: dict[str, Any] = {
+        "layout": below.layout | {column.id: below.width + at for at, column in enumerate(made)},
+        "width": below.width + len(made),
+        "nonnull": below.nonnull | {made[0].id} if node.kind in ("exists", "array", "set") else below.nonnull,
+        "rows": rows,
+        "startup_cost": below.startup_cost + (0.0 if node.outer else work),
+        "cost": below.cost + work + rows * costs.ROW,
+    }
+    return ph.ApplyRows(
+        subplan=subplan,
+        kind=node.kind,
+        outer=node.outer,
+        may_fail=node.may_fail,
+        reruns=bool(node.outer) and lo.is_volatile_plan(node.subplan),
+        first=node.param if node.first else None,
+        keyed=keyed,
+        **above(below, **changed),
+    )
+
+
+def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) -> ph.LookupJoin | None:
+    """Return a lookup join for a subquery that reads the first rows of an index range, which the outer row selects.
+    The ranges of many outer rows then share one request."""
+    columns: list[Col | None] = list(node.subplan.columns)
+    while isinstance(subplan, ph.ProjectRows):
+        exprs = [column and subplan.exprs[subplan.layout[column.id]] for column in columns]
+        if not all(isinstance(expr, Col) for expr in subplan.exprs):
+            return None
+        columns, subplan = [expr if isinstance(expr, Col) else None for expr in exprs], subplan.input
+    if not (isinstance(subplan, ph.LimitRows) and isinstance(scan := subplan.input, ph.IndexScan)):
+        return None
+    is_single = node.kind == "scalar" and isinstance(subplan.limit, Const) and subplan.limit.value == 1
+    if (
+        not (is_single or node.kind.startswith("lateral"))
+        or node.may_fail
+        or subplan.offset
+        or not scan.limit
+    ):
+        return None
+    ties = Correlation(node)
+    if any(map(ties.is_correlated, (*scan.filters, *scan.limit))) or not any(
+        map(ties.is_correlated, scan.bounds.exprs())
+    ):
+        return None
+    if scan.lock or scan.wait_policy or any(part.kind == "skip" for part in scan.bounds.prefix):
+        return None
+    bounds = replace(
+        scan.bounds,
+        prefix=tuple(
+            ph.KeyPart(one.kind, tuple(map(ties.over_input, one.values))) for one in scan.bounds.prefix
+        ),
+        low=tuple(map(ties.over_input, scan.bounds.low)),
+        high=tuple(map(ties.over_input, scan.bounds.high)),
+    )
+    inner = replace(scan, bounds=bounds, rows=subplan.rows, cost=subplan.cost)
+    join = lookup_join("INNER" if node.kind == "lateral" else "LEFT", below, inner, ())
+    made = zip(node.columns[len(node.input.columns) :], columns, strict=True)
+    layout = below.layout | {column.id: below.width + scan.layout[read.id] for column, read in made if read}
+    return replace(join, layout=layout, nonnull=below.nonnull)
+
+
+def _hashed_subplan(choose: Chooser, node: lo.Apply, single: ph.Physical) -> ph.HashedSubPlan | None:
+    """Return a hashed subplan that serves all outer rows, if possible. `single` is the plan for one outer row."""
+    found = Correlation(node).pull_up(node.subplan)
+    if found is None:
+        return None
+    plan, conditions = found
+    pairs = [pair for condition in conditions if (pair := join_pair(condition, ids_of(plan)))]
+    if not pairs or len(pairs) < len(conditions):
+        return None
+    outer, inner = zip(*pairs, strict=True)
+    columns = {column.id: column for column in node.subplan.columns} if node.kind == "set" else {}
+    for key in inner:
+        columns |= columns_of(key)
+    subplan = compact(choose(plan, ALL_ROWS), tuple(columns.values()))
+    return ph.HashedSubPlan(subplan, inner, outer, seeks(single, {index for _, index in node.outer}))

@@ -1,0 +1,108 @@
+"""The values that a plan is made for. Estimates read them, but a plan is correct for any values.
+
+Every estimate that read a parameter is recorded as a `Probe`. Executions whose probes agree share a plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import log2
+from typing import Any, Final
+
+import msgspec
+
+from txndb.errors import TxndbError
+from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
+from txndb.sql.types import EvalContext
+
+Evaluate = Callable[[Sequence[Any], EvalContext], Any]
+
+_CHEAP_FUNCTIONS: Final = frozenset(
+    {"lower", "upper", "date_trunc", "like_escape", "like_prefix", "prefix_end"}
+)
+
+
+def evaluator(expr: Expr) -> Evaluate | None:
+    """Return a function of the parameters that computes the expression, if that is cheap and has no effect."""
+    match expr:
+        case Const(value=value):
+            return lambda params, env: value
+        case Param(index=index) if index < OUTER_PARAM:
+            return lambda params, env: params[index]
+        case MakeArray() if expr.type.kind == "array" and all(
+            item.type.kind != "array" for item in expr.items
+        ):
+            items = all_evaluators(expr.items)
+            return None if items is None else lambda params, env: [item(params, env) for item in items]
+        case Call() if is_cheap(expr):
+            args = all_evaluators(expr.args)
+            return (
+                None if args is None else lambda params, env: call(expr, [a(params, env) for a in args], env)
+            )
+    return None
+
+
+def all_evaluators(exprs: Sequence[Expr]) -> list[Evaluate] | None:
+    """Return the `evaluator` of each expression, or None if one has none."""
+    found = [one for expr in exprs if (one := evaluator(expr))]
+    return found if len(found) == len(exprs) else None
+
+
+def is_cheap(expr: Call) -> bool:
+    """Whether the planner may call the function to make an estimate."""
+    if expr.volatility == "v" or expr.needs == "session" or isinstance(expr.fn, RoutineCall):
+        return False
+    return expr.cast or expr.operator or not expr.args or expr.name in _CHEAP_FUNCTIONS
+
+
+def call(expr: Call, args: list[Any], env: EvalContext) -> Any:
+    """Apply the function of a call to values."""
+    if expr.strict and any(arg is None for arg in args):
+        return None
+    return expr.fn(env, *args) if expr.needs else expr.fn(*args)
+
+
+class Probe(msgspec.Struct, frozen=True):
+    """An estimate as a function of a statement's parameters. Multiplied by `scale`, it is a number of rows."""
+
+    inputs: list[Evaluate]
+    estimate: Callable[..., float]
+    default: float
+    scale: float
+
+    def value(self, params: Sequence[Any], env: EvalContext) -> float:
+        """Return the estimate, or the default if an input fails. The statement itself reports that, if it gets
+        there."""
+        try:
+            return self.estimate(*[one(params, env) for one in self.inputs])
+        except TxndbError:
+            return self.default
+
+    def magnitude(self, params: Sequence[Any], env: EvalContext) -> int:
+        """Return a number that is the same for estimates that call for the same plan: up to 16 rows, then by powers of
+        4."""
+        return int(log2(max(4.0, self.value(params, env) * self.scale))) // 2
+
+
+class Values:
+    """The parameters of one planning, which are None for a generic plan."""
+
+    def __init__(self, params: Sequence[Any] | None, env: EvalContext) -> None:
+        self._params = params
+        self._env = env
+        self.probes: list[Probe] = []
+
+    def estimate(
+        self, exprs: Sequence[Expr], of: Callable[..., float], default: float, scale: float
+    ) -> float:
+        """Return `of(*values)` for the values of the expressions, or the default if they are not known."""
+        inputs = all_evaluators(exprs)
+        if inputs is None:
+            return default
+        probe = Probe(inputs, of, default, scale)
+        if any(isinstance(node, Param) for expr in exprs for node in walk(expr)):
+            self.probes.append(probe)
+            if self._params is None:
+                return default
+        return probe.value(self._params or (), self._env)
