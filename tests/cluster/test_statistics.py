@@ -97,6 +97,13 @@ def test_new_data_and_new_expressions_are_analyzed_at_once(world):
     assert world.node(1).sql.services.statistics.cache.summaries == before
 
 
+def test_a_restored_table_is_analyzed(world):
+    world.at(1, FILL.format(1, 100), "BACKUP TABLE t INTO '/backups'", "DROP TABLE t")
+    world.at(1, "RESTORE TABLE t FROM LATEST IN '/backups'")
+    world.wait(3)
+    assert counters(world, 2, "n_live_tup, autoanalyze_count") == (100, 1)
+
+
 @pytest.mark.parametrize("world", [Since.STATISTICS - 1], indirect=True)
 def test_before_the_gate_each_node_has_its_own_statistics(world):
     world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 300), "ANALYZE t")
