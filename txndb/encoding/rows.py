@@ -180,6 +180,13 @@ def part_decoder(
     kinds: Sequence[str], defaults: Sequence[Any], wanted: Collection[int]
 ) -> Callable[[bytes], list[Any]]:
     """A decoder of what `join_rows` joined that makes only the wanted columns: c0, c1 … of each object."""
+    row = part_type(kinds, defaults, wanted)
+    decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(list[row]).decode  # type: ignore[valid-type]
+    return decode
+
+
+def part_type(kinds: Sequence[str], defaults: Sequence[Any], wanted: Collection[int]) -> type:
+    """Return the type as which msgspec decodes only the wanted columns of a row."""
     fields: list[tuple[str, Any, Any]] = []
     for slot, kind in enumerate(kinds[: max(wanted, default=-1) + 1]):
         type_: Any = Decimal | None if kind == "decimal" else Any
@@ -188,9 +195,7 @@ def part_decoder(
             default = ()
         cheap = kind in ("int", "bool", "float")  # cheaper to make than to leave out
         fields.append((f"c{slot}", type_ if cheap or slot in wanted else msgspec.Raw, default))
-    row = msgspec.defstruct("Part", fields, array_like=True, gc=False)
-    decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(list[row]).decode  # type: ignore[valid-type]
-    return decode
+    return msgspec.defstruct("Part", fields, array_like=True, gc=False)
 
 
 def _make_encoder(kinds: Sequence[str]) -> RowEncoder:

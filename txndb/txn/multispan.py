@@ -20,7 +20,7 @@ from txndb.txn.routing import Sender
 
 RANGES_AT_ONCE: Final = 8
 LOOKED_AHEAD: Final = 1024
-"""This many spans are grouped by range at once."""
+"""At most this many spans are grouped by range at once."""
 
 Scan = Callable[..., AsyncIterator[list[KeyValue]]]
 
@@ -60,6 +60,7 @@ class MultiSpanScan:
     ) -> None:
         self._source, self._sender, self._spans, self._options = source, sender, spans, options
         self._ranges_max = RANGES_AT_ONCE if parallel else 1
+        self._ahead = LOOKED_AHEAD
         self._pages: dict[int, api.Rows] = {}
         """The pages that were received and not yet yielded, by the number of their span."""
 
@@ -107,6 +108,7 @@ class MultiSpanScan:
             if not self._options.program or not is_expression_error(error):
                 raise
             return False
+        self._ahead = min(LOOKED_AHEAD, 2 * len(self._pages) + 16)  # spans that get no page are sent again
         return True
 
     async def _ask(self, descriptor: RangeDescriptor, numbers: list[int]) -> None:
@@ -120,7 +122,7 @@ class MultiSpanScan:
         waiting: set[int] = set()
         descriptor: RangeDescriptor | None = None
         numbers: list[int] = []
-        for number, (start, end) in enumerate(self._spans[first : first + LOOKED_AHEAD], first):
+        for number, (start, end) in enumerate(self._spans[first : first + self._ahead], first):
             if descriptor is None or not descriptor.start <= start < descriptor.end:
                 for descriptor, numbers in groups:  # noqa: B007
                     if descriptor.start <= start < descriptor.end:

@@ -69,14 +69,17 @@ class RangeCache:
     def __init__(self) -> None:
         self._routes: SortedDict = SortedDict()
         self._by_id: dict[RangeId, RangeDescriptor] = {}
+        self._last: Route | None = None
+        """The route that was found last. A request usually looks its range up twice."""
 
     def find(self, key: bytes) -> Route | None:
         """The cached range that contains `key`."""
-        routes = self._routes
-        position = routes.bisect_right(key)
-        if position == len(routes):
-            return None
-        route: Route = routes.peekitem(position)[1]
+        route = self._last
+        if route is None or not route.descriptor.start <= key < route.descriptor.end:
+            position = self._routes.bisect_right(key)
+            if position == len(self._routes):
+                return None
+            route = self._last = self._routes.peekitem(position)[1]
         return route if route.descriptor.start <= key else None
 
     def insert(self, descriptor: RangeDescriptor, leader: ReplicaId = ReplicaId(0)) -> None:
@@ -94,7 +97,7 @@ class RangeCache:
                 leader = other.leader
             del self._routes[other.descriptor.end]
             self._by_id.pop(other.descriptor.range_id, None)
-        self._by_id[descriptor.range_id] = descriptor
+        self._by_id[descriptor.range_id], self._last = descriptor, None
         known = leader in descriptor.config.electorate
         self._routes[descriptor.end] = Route(descriptor, leader if known else descriptor.replicas[0])
 

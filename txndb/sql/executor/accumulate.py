@@ -74,6 +74,8 @@ def _step(gen: Codegen, call: Aggregate, state: str, names: list[str]) -> list[s
         if call.name == "sum":
             return [f"{state} = a0 if (old := {state}) is None else {added.format('old')}"]
         return [f"old = {state}", "old[0] += 1", f"old[1] = {added.format('old[1]')}"]
+    if call.name in ("min", "max") and sort_key(call.args[0].type) is None:
+        return [f"if (old := {state}) is None or a0 {'<' if call.name == 'min' else '>'} old: {state} = a0"]
     return [f"{state} = {gen.bind(call.spec.step, 'step')}({', '.join([state, *names])})"]
 
 

@@ -350,7 +350,7 @@ class Builder:
         scans = ScanBuilder(table_codec(self.catalog, inner.table), inner, self.param_count)
         return LookupJoin(
             self._input(node.left, node.conditions),
-            scans.span_scan(node.left, limited=node.kind in ("SEMI", "ANTI")),
+            scans.span_scan(node.left, limited=node.kind in ("SEMI", "ANTI") and not node.conditions),
             self._pairing(node.kind, node.left, inner, node.conditions),
             self._row_locking(inner),
         )

@@ -25,6 +25,7 @@ from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Expr, columns_of
 from txndb.txn.api import Lock
 
+SHORT_SPANS_ROWS: Final = 2000
 COLUMNS_MAX: Final = 32
 """A scan that reads more columns gets whole rows."""
 
@@ -52,10 +53,17 @@ class ScanBuilder:
         is_plain_scan = node.search is None and node.combination is None and not node.point
         return is_plain_scan and not (node.reverse or node.limit or node.lock or node.wait_policy)
 
+    @property
+    def has_short_spans(self) -> bool:
+        """Whether a list of values is expected to find few rows. A page for each would cost more than single rows."""
+        node = self.node
+        is_list = any(part.kind in ("list", "array") for part in node.bounds.prefix)
+        return is_list and node.rows <= SHORT_SPANS_ROWS and (self.fetches or not node.filters)
+
     def grouped(self, groups: Groups) -> tuple[BoundsCode, Program] | None:
         """Return the bounds and the program that aggregate the rows at the leaseholders, if that is possible."""
         node = self.node
-        if not self.reads_all or self.fetches:
+        if not self.reads_all or self.fetches or self.has_short_spans:
             return None
         program = make_program(self.table, self.index, node.layout, node.filters, self.gen(None), groups)
         return None if program is None else (BoundsCode(self.index, node.bounds, self.gen(None)), program)
@@ -74,7 +82,8 @@ class ScanBuilder:
         if node.point and self.index.primary and all(part.kind == "equal" for part in node.bounds.prefix):
             bounds = BoundsCode(self.index, node.bounds, self.gen(None))
             return PointScan(bounds, table.decode, self._filter(node, node.filters), node.lock)
-        return (self._column_scan() if self.reads_all and not node.stops_early else None) or self.span_scan()
+        by_column = self.reads_all and not (node.stops_early or self.has_short_spans)
+        return (self._column_scan() if by_column else None) or self.span_scan()
 
     def _column_scan(self) -> ColumnScan | None:
         table, node, index = self.table, self.node, self.index
@@ -115,7 +124,7 @@ class ScanBuilder:
         program = pages = None
         if early and not node.point and (outer is None or limited or node.limit or lock):
             program = make_program(table, index, entries.layout, early, self.gen(None))
-        if not (node.point or node.reverse or lock or outer):
+        if not (node.point or node.reverse or lock or outer or self.has_short_spans):
             pushed = early if program is not None else ()
             pages = make_program(table, index, entries.layout, pushed, self.gen(None), AllRows())
         keep = self._filter(entries, early) if program is None else None
@@ -169,7 +178,13 @@ class ScanBuilder:
 
     def _entries(self, member: ph.IndexRange) -> SpanScan:
         node = ph.IndexScan(
-            layout={}, width=0, table=self.node.table, index=member.index, alias="", bounds=member.bounds
+            layout={},
+            width=0,
+            table=self.node.table,
+            index=member.index,
+            alias="",
+            bounds=member.bounds,
+            rows=member.rows,
         )
         return ScanBuilder(self.table, node, self.param_count).span_scan()
 

@@ -27,7 +27,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 import msgspec
 
 from txndb.encoding.generated import define
-from txndb.encoding.rows import reader, row_codec, written
+from txndb.encoding.rows import part_type, reader, written
 from txndb.errors import InternalError, TxndbError
 from txndb.sql import functions as builtin
 from txndb.sql import types
@@ -348,18 +348,20 @@ def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanRe
     conditions = [_read(n) for n in nodes]
     if answer:
         return compile_reducer(kinds, missing, conditions, answer[0], _read)
-    _, decode = row_codec(kinds, missing)
     gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
-    gen.may_yield = False
+    gen.by_column, gen.may_yield = True, False
     source = gen.condition(conditions)
     lines = ["def make(p):", *(f"    {line}" for line in gen.preamble)]
     lines += [
         "    def test(data):",
         "        r = decode(data)",
+        *(f"        {name} = r.{name}" for name in gen.row_names),
         f"        return {source}",
         "    return test",
     ]
-    gen.namespace["decode"] = decode
+    gen.namespace["decode"] = msgspec.msgpack.Decoder(
+        part_type(kinds, missing, set(gen.row_names.values()))
+    ).decode
     gen.namespace["ctx"] = types.DEFAULT_CONTEXT
     made: Callable[[Sequence[Any]], Predicate] = define("\n".join(lines), gen.namespace, "make")
     return made

@@ -90,10 +90,13 @@ class Pairing(Struct, eq=False):
 
     def rest(self, rights: Rows, marks: Marks) -> Rows:
         """Return the output for right rows, after all left rows were joined."""
-        if self.kind == "RIGHT SEMI":
-            return [row for row in rights if id(row) in marks]
-        padding = () if self.kind == "RIGHT ANTI" else (None,) * self.left_width
-        return [padding + row for row in rights if id(row) not in marks]
+        matched = map(marks.__contains__, map(id, rights))
+        rows = list(compress(rights, matched if self.kind == "RIGHT SEMI" else map(not_, matched)))
+        return (
+            rows
+            if self.kind.endswith(("SEMI", "ANTI"))
+            else list(map(((None,) * self.left_width).__add__, rows))
+        )
 
     def _matches(self, x: ExecContext, left: Row, others: Sequence[Row], marks: Marks | None) -> Rows:
         """Return the joined rows of one left row, without padding."""
@@ -147,6 +150,9 @@ def _outer(
 
 
 def _mark(lefts: Rows, candidates: Candidates, test: Test | None, marks: Marks) -> None:
+    if test is None and sum(map(len, candidates)) <= 2 * len(lefts):
+        marks.update(map(id, chain.from_iterable(candidates)))
+        return
     for left, others in compress(zip(lefts, candidates, strict=True), candidates):
         if test is not None:
             marks.update([id(other) for other in others if id(other) not in marks and test(left + other)])
