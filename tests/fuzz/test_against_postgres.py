@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from tests.fuzz.budget import seeds
+from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.queries import Queries
 from tests.fuzz.differential.schema import Column, Table
 from tests.fuzz.differential.servers import EXCLUDED, FAILED, SAME, Reply, Servers, compare, connect
@@ -39,6 +40,16 @@ def test_seeds(servers: Servers) -> None:
             pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     total = counts[SAME] + counts[FAILED] + counts[EXCLUDED]
     assert all(counts[kind] <= total * share for kind, share in SHARES_MAX.items()), counts
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_every_plan_gives_the_same_rows(servers: Servers) -> None:
+    counts: Counter[str] = Counter()
+    for seed in seeds(3):
+        if difference := PlanTrial(servers, seed, counts).run():
+            pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
 
 
 def test_constants_are_written_as_literals_or_as_parameters() -> None:

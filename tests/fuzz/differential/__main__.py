@@ -9,6 +9,7 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.servers import connect
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
@@ -31,6 +32,7 @@ def main() -> int:
     parser.add_argument(
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
     )
+    parser.add_argument("--plans", action="store_true", help="draw joins and subqueries over indexed tables")
     options = parser.parse_args()
     counts: Counter[str] = Counter()
     different = []
@@ -42,7 +44,7 @@ def main() -> int:
             txndb_url = stack.enter_context(LocalCluster(directory, 1)).nodes[0].url
         servers = stack.enter_context(connect(postgres_url, txndb_url))
         for seed in options.seeds:
-            if difference := Trial(servers, seed, counts).run():
+            if difference := (PlanTrial if options.plans else Trial)(servers, seed, counts).run():
                 different.append(seed)
                 print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)
     for kind, count in counts.most_common():

@@ -156,6 +156,14 @@ class Session:
         self.send("BEGIN")
         return "COMMIT", "ROLLBACK"
 
+    @contextmanager
+    def steered(self, settings: tuple[tuple[str, str], ...]) -> Iterator[None]:
+        if settings:
+            self.query("; ".join(f"SET {name} = '{value}'" for name, value in settings))
+        yield
+        if settings:
+            self.send("; ".join(f"RESET {name}" for name, _ in settings))
+
     def attempt(self, text: str, params: tuple[str | None, ...]) -> Reply:
         """Send a statement. In a transaction block a savepoint keeps its failure from ending the block."""
         if not self.in_block:
@@ -215,7 +223,8 @@ class Servers:
             reason = FAILING_CONSTANT if self._fails_without_rows_in(child[1], text, params) else ""
         reason = reason or self._artifact(statement, expected, undo)
         if not reason:
-            actual = self.txndb.attempt(text, params)
+            with self.txndb.steered(statement.steering):
+                actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)

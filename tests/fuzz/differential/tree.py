@@ -97,6 +97,8 @@ class Statement:
     """Whether it changes the schema. Of two mistakes in a definition either may be reported."""
     lazy: bool = False
     """Whether it assigns values that perhaps no row needs."""
+    steering: tuple[tuple[str, str], ...] = ()
+    """The settings with which txndb plans it."""
 
     def written(self) -> tuple[str, tuple[str | None, ...]]:
         """Return the SQL and its parameters."""
@@ -105,4 +107,8 @@ class Statement:
 
     def __str__(self) -> str:
         text, params = self.written()
-        return f"{text};" + (f"  -- parameters: {list(params)}" if params else "")
+        return (
+            "".join(f"SET {name} = '{value}'; " for name, value in self.steering)
+            + f"{text};"
+            + (f"  -- parameters: {list(params)}" if params else "")
+        )

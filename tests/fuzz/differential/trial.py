@@ -16,11 +16,16 @@ from tests.fuzz.differential.servers import EXCLUDED, SAME, Servers, Verdict
 from tests.fuzz.differential.shrink import TRIES_MAX, Script, shrink
 from tests.fuzz.differential.tree import Node, Statement, sql
 from tests.fuzz.differential.values import COMMON, FAMILIES, TIME_ZONES, USER_TYPES
+from txndb.sql.optimizer.rules import OPTIONAL_RULES
 
 ROUNDS: Final = 3
 QUERIES: Final = 10
 CHANGES: Final = 8
 INSERTS: Final = 9
+METHODS: Final = (
+    *("seqscan", "indexscan", "indexonlyscan", "bitmapscan", "partition_pruning"),
+    *("hashjoin", "mergejoin", "nestloop", "hashagg", "sort", "incremental_sort"),
+)
 EMPTY: Final = "without rows"
 
 
@@ -69,6 +74,7 @@ class Trial:
     def __init__(self, servers: Servers, seed: int, counts: Counter[str]) -> None:
         self.servers = servers
         self.rng = Random(seed)
+        self._steering = Random(-seed)
         self.counts = counts
         self.writer = Ddl(self.rng, [*self.rng.sample(COMMON, 2), *self.rng.sample(sorted(FAMILIES), 2)])
         self.script: list[Statement] = []
@@ -77,14 +83,30 @@ class Trial:
         """Return the first difference, if there is one."""
         self.servers.reset()
         try:
-            self._set_up()
-            for _ in range(ROUNDS):
-                for _ in range(QUERIES):
-                    self._query()
-                self._changes()
+            self._run()
         except Difference as difference:
             return difference
         return None
+
+    def _run(self) -> None:
+        self._set_up()
+        for _ in range(ROUNDS):
+            for _ in range(QUERIES):
+                self._query()
+            self._changes()
+
+    def _steered(self, statement: Statement) -> Statement:
+        """Give the planner false statistics, and take some or all of its rules and methods away."""
+        rng = self._steering
+        share = rng.choice((0, 0, 0.2, 0.5, 1))
+        settings = [
+            ("txndb.false_statistics", str(rng.randrange(1000))),
+            ("txndb.disabled_rules", ",".join(rule for rule in OPTIONAL_RULES if rng.random() < share)),
+            *((f"enable_{method}", "off") for method in METHODS if rng.random() < share % 1),
+            *[("join_collapse_limit", "1")] * (rng.random() < share / 2),
+            *[("plan_cache_mode", "force_generic_plan")] * (rng.random() < 0.2),
+        ]
+        return replace(statement, steering=tuple(settings), bind=rng.random() < 0.3)
 
     def _check(self, statement: Statement) -> bool:
         """Run a statement, and return whether it succeeded."""
@@ -134,6 +156,7 @@ class Trial:
         query = Queries(self.writer.tables, Random(shape), self.rng).query()
         self._check(query)
         self._check(replace(query, bind=True))
+        self._check(self._steered(query))
         if self.rng.random() < 0.3:
             again = Queries(self.writer.tables, Random(shape), self.rng).query()
             self._check(replace(again, bind=self.rng.random() < 0.5))
@@ -170,7 +193,7 @@ class Trial:
             self._define(self.writer.ddl(table))
             if not self._targets():
                 self._add_table()
-        elif self._check(replace(self.writer.dml(table), bind=self.rng.random() < 0.5)):
+        elif self._check(replace(self._steered(self.writer.dml(table)), bind=self.rng.random() < 0.5)):
             self._compare([table])
 
     def _change_key(self) -> None:

@@ -15,6 +15,8 @@ class PlannerSettings(msgspec.Struct, frozen=True, cache_hash=True):
     disabled_rules: frozenset[str] = frozenset()
     plan_cache_mode: str = "auto"
     reorders_joins: bool = True
+    false_statistics: int = 0
+    """The seed of false statistics for tests, or 0 for the real ones."""
 
 
 _shared = lru_cache(maxsize=64)(PlannerSettings)
@@ -41,4 +43,5 @@ def planner_settings(get: Callable[[str], str]) -> PlannerSettings:
         frozenset(get("txndb.disabled_rules").replace(",", " ").split()),
         get("plan_cache_mode"),
         get("join_collapse_limit") != "1",
+        int(get("txndb.false_statistics")),
     )

@@ -11,6 +11,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.false_statistics import falsified
 from txndb.sql.optimizer.selectivity import Estimator
 from txndb.sql.optimizer.values import Values
 from txndb.sql.plan.expr import OUTER_PARAM, Col
@@ -67,7 +68,8 @@ class PlanContext:
         """Return a table's statistics."""
         if table.id not in self.tables:
             self.tables[table.id] = table, self._source.of(table)
-        return self.tables[table.id][1]
+        real, seed = self.tables[table.id][1], self.settings.false_statistics
+        return falsified(table, real, seed) if seed else real
 
     def penalty(self, method: str) -> float:
         """Return the extra cost of a method, which is huge if its `enable_*` setting is off."""

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from txndb.sql.functions.registry import AGGREGATES
 from txndb.sql.optimizer.conditions import join_pair, may_fail, split
 from txndb.sql.optimizer.properties import has_locks, ids_of
 from txndb.sql.plan import logical as lo
@@ -114,4 +113,4 @@ def is_simple_aggregate(call: Aggregate) -> bool:
     if call.name in ("sum", "avg") and call.type.kind not in ("int", "decimal"):
         return False
     names = ("count", "sum", "avg", "min", "max", "bool_and", "bool_or", "every")
-    return call.name in names and any(call.spec.step is one.step for one in AGGREGATES[call.name])
+    return call.name in names and call.spec.combine is not None
