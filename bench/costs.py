@@ -57,7 +57,7 @@ LEFT = f"FROM t a {{}} WHERE a.id >= 0 AND a.id < {SOME}"
 OUTER = drained(f"SELECT a.scattered {LEFT.format('')}")
 EACH = f"SELECT count(({{}})) FROM generate_series(1, {SOME}) g"
 EACH_BASELINE = EACH.format("SELECT g * 7 OFFSET 0")
-JOIN = "SELECT a.n FROM t a LEFT JOIN (SELECT id, n FROM t WHERE id < {}) b ON b.id = a.scattered + {} AND b.n >= 0"
+JOIN = "SELECT b.n FROM t a LEFT JOIN (SELECT id, n FROM t WHERE id < {}) b ON b.id = a.scattered + {} AND b.n >= 0"
 REQUESTS = (
     Step("get request", SOME, EACH.format("SELECT n FROM t WHERE id = g * 7 OFFSET 0"), EACH_BASELINE),
     Step(
@@ -84,6 +84,20 @@ STEPS = (
         OUTER,
         BY_INDEX,
     ),
+    Step(
+        "lookup join by span, with one entry",
+        SOME,
+        drained(f"SELECT b.id {LEFT.format('LEFT JOIN t b ON b.scattered = a.scattered')}"),
+        OUTER,
+        BY_INDEX,
+    ),
+    Step(
+        "merged pair, with its scan",
+        ROWS,
+        drained("SELECT b.n FROM t a JOIN t b USING (id)"),
+        SCAN,
+        "enable_nestloop enable_hashjoin",
+    ),
     Step("run of a subquery", SOME, EACH_BASELINE),
     Step(
         "hash probe, with a match",
@@ -100,7 +114,7 @@ STEPS = (
         drained(JOIN.format(1, 0)),
         BY_HASH,
     ),
-    Step("sorted row", ROWS, f"SELECT id, n FROM t ORDER BY n OFFSET {ROWS // 2} LIMIT ALL", SCAN),
+    Step("sorted row", ROWS, "SELECT max(id) FROM (SELECT id, n FROM t ORDER BY n OFFSET 1) s", SCAN),
     Step("row of a top-10 sort", ROWS, "SELECT id, n FROM t ORDER BY n, id LIMIT 10", SCAN),
     Step(
         "grouped row",
@@ -124,9 +138,7 @@ def measure(url: str, pids: Sequence[int], step: Step) -> float:
             times = []
             for _ in range(REPEATS):
                 before = processor_ms(pids)
-                connection.execute(
-                    f"SELECT count(*) FROM ({query}) q" if "ALL" in query else query, prepare=True
-                )
+                connection.execute(query, prepare=True)
                 times.append(processor_ms(pids) - before)
             return min(times)
 
