@@ -140,6 +140,8 @@ class SnapshotReads(Reads):
         if len(keys) == 1:
             return await self._get_from(list(keys), at, deadline_us)
         groups = await self.by_range(sorted(keys), deadline_us)
+        if len(groups) == 1:
+            return await self._get_from(list(keys), at, deadline_us)
         if any(self._sender.may_be_remote(descriptor) for descriptor, _ in groups):
             found = await gather([self._get_from(list(part), at, deadline_us) for _, part in groups])
         else:

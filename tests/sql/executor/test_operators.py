@@ -76,6 +76,7 @@ def _index(name):
 
 
 def _scan(index="", bounds=None, **fields):
+    fields = {"rows": 700} | fields
     fields |= {"index": _index(index), "bounds": bounds or ph.Bounds(), "covering": not index}
     return ph.IndexScan(layout={n: n for n in range(4)}, width=4, table=_database()[2], alias="t", **fields)
 
@@ -201,6 +202,14 @@ def test_bounds(run, index, bounds, holds):
     assert run(_scan(index, bounds, reverse=True, limit=_consts(30, 10))) == rows[::-1][:40]
     filtered = _scan(index, bounds, reverse=True, limit=_consts(5), filters=(_less(C, *_consts(1)),))
     assert run(filtered) == [row for row in rows[::-1] if row[3] < 1][:5]
+
+
+@pytest.mark.parametrize(("a", "b"), [(3, 2), (0, 2), (None, 2), (0, 99)])
+def test_a_scan_that_is_expected_to_be_short_finds_all_rows(run, a, b):
+    node = _scan("up", ph.Bounds(tuple(ph.KeyPart("equal", _consts(value)) for value in (a, b))), rows=1)
+    rows = [row for row in TABLE if a is not None and row[1:3] == (a, b)]
+    assert run(node) == rows
+    assert run(replace(node, limit=_consts(3), reverse=True)) == rows[::-1][:3]
 
 
 def test_a_unique_index_has_many_nulls(run):

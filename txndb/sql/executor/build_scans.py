@@ -15,7 +15,15 @@ from txndb.sql.executor.codegen import Batch, Codegen, batch_filter, row_tuple
 from txndb.sql.executor.operators.base import Operator
 from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
-from txndb.sql.executor.operators.scan import ColumnScan, Fetcher, PageDecoder, PointScan, SpanScan
+from txndb.sql.executor.operators.scan import (
+    FIRST_ROWS,
+    ColumnScan,
+    Fetcher,
+    PageDecoder,
+    PointScan,
+    ShortScan,
+    SpanScan,
+)
 from txndb.sql.executor.pushdown import Columns, Groups
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import Program, can_express, make_program
@@ -60,10 +68,25 @@ class ScanBuilder:
         is_list = any(part.kind in ("list", "array") for part in node.bounds.prefix)
         return is_list and node.rows <= SHORT_SPANS_ROWS and (self.fetches or not node.filters)
 
+    @property
+    def _is_one_span(self) -> bool:
+        return not self.node.point and all(part.kind == "equal" for part in self.node.bounds.prefix)
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the scan is of one span that is expected to hold a few entries."""
+        node = self.node
+        return (
+            self._is_one_span
+            and bool(node.bounds.prefix)
+            and node.rows <= FIRST_ROWS // 2
+            and not node.filters
+        )
+
     def grouped(self, groups: Groups) -> tuple[BoundsCode, Program] | None:
         """Return the bounds and the program that aggregate the rows at the leaseholders, if that is possible."""
         node = self.node
-        if not self.reads_all or self.fetches or self.has_short_spans:
+        if not self.reads_all or self.fetches or self.has_short_spans or self.is_short:
             return None
         program = make_program(self.table, self.index, node.layout, node.filters, self.gen(None), groups)
         return None if program is None else (BoundsCode(self.index, node.bounds, self.gen(None)), program)
@@ -82,6 +105,8 @@ class ScanBuilder:
         if node.point and self.index.primary and all(part.kind == "equal" for part in node.bounds.prefix):
             bounds = BoundsCode(self.index, node.bounds, self.gen(None))
             return PointScan(bounds, table.decode, self._filter(node, node.filters), node.lock)
+        if self.is_short or (node.limit and self._is_one_span):
+            return ShortScan(self.span_scan(), self.is_short)
         by_column = self.reads_all and not (node.stops_early or self.has_short_spans)
         return (self._column_scan() if by_column else None) or self.span_scan()
 

@@ -7,7 +7,7 @@ span was cut short or memory ran out, is then joined by a scan of its own.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from itertools import chain
+from itertools import chain, compress
 from typing import Any
 
 from txndb.encoding.rows import join_rows
@@ -60,9 +60,16 @@ class LookupJoin(Operator):
                     found = await self._by_keys(reading, rows)
                 else:
                     found = await self._by_spans(reading, rows, wanted, limit)
-                if found.count(None) * GROWTH > len(rows):
+                alone = found.count(None)
+                if alone * GROWTH > len(rows):
                     limit, size = limit * GROWTH, max(1, len(rows) // 2)
-                async for joined in self._joined(x, reading, rows, found, wanted):
+                candidates: list[Any] = found
+                output = (
+                    self._joined(x, reading, rows, found, wanted)
+                    if alone
+                    else pairing.join(x, rows, candidates)
+                )
+                async for joined in output:
                     yield joined
 
     def _keys_at_once(self) -> int:
@@ -86,8 +93,14 @@ class LookupJoin(Operator):
         key_of, p, env = self.inner.bounds.key, x.params, x.env
         keys = [key_of(row, p, env) for row in rows]
         distinct = list(filter(None, dict.fromkeys(keys)))
+        entries = self.inner.entries
         fetched: dict[bytes | None, Sequence[Row]] = {}
-        async for tags, found in self._rows(x, self.inner.entries.tagged(x, distinct, distinct)):
+        if self.inner.table is not None:
+            async for tags, found in self._rows(x, entries.tagged(x, distinct, distinct)):
+                fetched.update(zip(tags, zip(found), strict=True))
+        elif distinct:
+            values, found = await entries.get(x, distinct)
+            tags, found = filter_tagged(x, entries.keep, list(compress(distinct, values)), found)
             fetched.update(zip(tags, zip(found), strict=True))
         return [fetched.get(key, ()) for key in keys]
 

@@ -68,11 +68,16 @@ class Fetcher:
     async def rows(self, x: ExecContext, keys: list[bytes]) -> AsyncIterator[Rows]:
         """Yield the rows of these keys that pass the filter."""
         for piece in self.slices(keys):
-            _, rows = await self.get(x, piece)
-            if rows and self.keep is not None:
-                rows = self.keep(rows, x.params, x.env)
-            if rows:
+            if rows := self.kept(x, (await self.get(x, piece))[1]):
                 yield rows
+
+    def kept(self, x: ExecContext, rows: Rows) -> Rows:
+        """Return the rows that pass the filter."""
+        return self.keep(rows, x.params, x.env) if rows and self.keep is not None else rows
+
+    def page(self, x: ExecContext, page: bytes) -> Rows:
+        """Decode and filter joined rows."""
+        return self.kept(x, self.decode_page(page))
 
     async def tagged(
         self, x: ExecContext, tags: list[T], keys: list[bytes]
@@ -156,13 +161,12 @@ class SpanScan(Operator):
             size = max(2 * left, FIRST_ROWS)
         exact = bool(left) and not self.filters_here
         found = self._points(x, outer) if self.point else self._scanned(x, outer, size, exact)
-        ends_itself = exact and self.bounds.is_single  # abandoning a generator costs the event loop a task
         async for rows in found if self.table is None else self._fetched(x, self.table, found):
             if left is not None:
                 rows = rows[:left]
                 left -= len(rows)
             yield rows
-            if left == 0 and not ends_itself:
+            if left == 0:
                 return
 
     async def _fetched(
@@ -185,18 +189,18 @@ class SpanScan(Operator):
             while size and at < len(spans) and (self.entries.lock or not exact or len(spans) == 1):
                 (start, end), count, last = spans[at], 0, b""
                 await x.yield_to_loop(REQUEST_ROWS)
-                async for pairs in x.view.scan(start, end, **self._options(x, size)._asdict()):
+                async for pairs in x.view.scan(start, end, **self.options(x, size)._asdict()):
                     count, last = count + len(pairs), pairs[-1][0]
-                    if entries := self._decoded(x, join_rows([value for _, value in pairs])):
+                    if entries := self.entries.page(x, join_rows([value for _, value in pairs])):
                         yield entries
-                if count < size or (exact and self.bounds.is_single):
+                if count < size:
                     at += 1
                 else:
                     spans[at] = (start, last) if self.reverse else (last + b"\0", end)
                 size = size - count if exact else size * GROWTH if size * GROWTH < PAUSE_ROWS else 0
             if at < len(spans):
                 async for page in self._pages(x, spans[at:], size):
-                    if entries := self._decoded(x, page):
+                    if entries := self.entries.page(x, page):
                         yield entries
 
     async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
@@ -209,17 +213,46 @@ class SpanScan(Operator):
             async for _, pairs in self.pairs(x, spans, limit):
                 yield join_rows([value for _, value in pairs])
 
-    def _decoded(self, x: ExecContext, page: bytes) -> Rows:
-        entries, keep = self.entries.decode_page(page), self.entries.keep
-        return keep(entries, x.params, x.env) if keep is not None and entries else entries
-
     def pairs(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[SpanBatch]:
         """Yield up to `limit` stored entries of each span."""
-        return scan_spans(x, spans, self._options(x, limit))
+        return scan_spans(x, spans, self.options(x, limit))
 
-    def _options(self, x: ExecContext, limit: int) -> ScanOptions:
+    def options(self, x: ExecContext, limit: int) -> ScanOptions:
+        """Return the options of a request for up to `limit` entries of each span."""
         program = b"" if self.program is None else self.program(x.params, x.env)
         return ScanOptions(self.entries.lock, limit, self.reverse, program)
+
+
+class ShortScan(Operator):
+    """Reads a few entries of one span with the least work, and leaves more than FIRST_ROWS to `scan`."""
+
+    scan: SpanScan
+    expects_few: bool
+    """Whether the span is expected to be short. Otherwise only a small limit makes it so."""
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        scan, wanted = self.scan, self.scan.wanted(x)
+        is_cut = wanted is not None and wanted <= FIRST_ROWS and not scan.filters_here
+        if is_cut or self.expects_few:
+            spans = scan.bounds.listed((), x)
+            if not spans or wanted == 0:
+                return
+            lock, limit, reverse, program = scan.options(x, wanted if wanted and is_cut else FIRST_ROWS)
+            values: list[bytes] = []
+            async for pairs in x.view.scan(
+                *spans[0], lock=lock, limit=limit, reverse=reverse, program=program
+            ):
+                values += [value for _, value in pairs]
+            await x.yield_to_loop(REQUEST_ROWS)
+            if is_cut or len(values) < FIRST_ROWS:
+                rows = scan.entries.page(x, join_rows(values))
+                if rows and scan.table is not None:
+                    rows = scan.table.kept(x, (await scan.table.get(x, scan.primary_keys(rows)))[1])
+                if rows:
+                    yield rows[:wanted]
+                return
+        async for rows in scan.read(x, (), wanted, scan.stops_early):
+            yield rows
 
 
 class ColumnScan(Operator):
