@@ -66,6 +66,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/catalog.py
 	$(BIN)/python bench/costs.py
+	$(BIN)/python bench/queries.py shop --nodes 1 3
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build *.egg-info

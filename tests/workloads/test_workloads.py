@@ -33,6 +33,7 @@ DONE: dict[str, set[str]] = {
     "queue": {"dequeue", "drain", "enqueue"},
     "restarts": {"generate", "move", "read"},
     "rw": {"txn"},
+    "paths": {"insert", "read"},
     "skew": {"insert", "read"},
     "sequential": {"read", "write"},
     "set": {"add", "read"},
@@ -119,6 +120,7 @@ WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
         [*_one(0, "enqueue", 1, 1), *_one(0, "dequeue", None, 1), *_one(1, "dequeue", None, 1)],
     ),
     ("restarts", _STALE, [*_one(0, "move", None, 2), *_one(1, "generate", None, 7)]),
+    ("paths", _BROKEN, [*_one(0, "insert", None, [1, [1, None]]), *_one(1, "insert", None, [1, [None, 1]])]),
     ("skew", _BROKEN, [*_one(0, "insert", None, [1, [1, None]]), *_one(1, "insert", None, [1, [None, 1]])]),
     ("counter", _BROKEN, [*_one(0, "add", 5, 5, 0), *_one(1, "read", None, 0, 0)]),
     (

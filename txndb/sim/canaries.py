@@ -91,6 +91,7 @@ CANARIES: Final = tuple(
         ("K3", "locks are granted past older waiters, who do not wound whoever got them"),
         ("K6", "a statement of a block is retried in a new attempt"),
         ("K7", "a rollback to a savepoint forgets the spans read and the wound", (), ("append", "rw")),
+        ("K2-skip", "a skip scan does not lock the gaps between the values that it finds", (), ("paths",)),
         ("K8", "a SKIP LOCKED statement reads its other tables without locks", (), ("skew",)),
         ("K8-parent", "the key of a missing parent is not locked", (), ("skew",)),
         ("M3", "prepare does not fix its bound above what was read", (), READING),

@@ -58,7 +58,10 @@ _FIRST_SQL_WORKLOADS: Final = (
 LOCK_WORKLOADS: Final = ("locks", "queue", "restarts", "skew")
 """Workloads of explicit locks and of sequences. They are drawn from a stream of their own."""
 LOCK_WORKLOADS_SHARE: Final = 0.2
-SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS)
+PATHS: Final = "paths"
+"""The workload of access paths and join methods. It is drawn from a stream of its own too."""
+PATHS_SHARE: Final = 0.06
+SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS)
 """Workloads only a whole SQL database can run."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -257,6 +260,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         # DDL has double weight, as it is the most at risk
         drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA))
     locks = derive(seed, "options/locks")
+    if sql and derive(seed, PATHS).random() < PATHS_SHARE:
+        return PATHS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 

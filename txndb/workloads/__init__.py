@@ -19,6 +19,7 @@ from txndb.workloads.longfork import LongFork
 from txndb.workloads.monotonic import Monotonic
 from txndb.workloads.multiregister import MultiRegister
 from txndb.workloads.mutex import Mutex
+from txndb.workloads.paths import Paths
 from txndb.workloads.queue import Queue
 from txndb.workloads.register import Register
 from txndb.workloads.restarts import Restarts
@@ -41,6 +42,7 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "monotonic": Monotonic,
     "multi-register": MultiRegister,
     "mutex": Mutex,
+    "paths": Paths,
     "queue": Queue,
     "register": Register,
     "restarts": Restarts,

@@ -90,9 +90,14 @@ class Skew:
         return f"ALTER TABLE skew{rng.randrange(2)} SPLIT AT VALUES ({rng.randrange(self._keys + 2)})"
 
     def check(self, history: History, *, real_time: bool = True) -> list[str]:
-        reads = [op.value for op in history.ops if op.f == "read" and op.type == "ok"]
-        problems = [f"skew: key {key} is in both tables" for keys in reads for key in keys]
-        return problems + findings(g2.check([op for op in history.ops if op.f == "insert"]))
+        return check_skew(history)
+
+
+def check_skew(history: History) -> list[str]:
+    """Return the keys that both of their transactions have inserted."""
+    reads = [op.value for op in history.ops if op.f == "read" and op.type == "ok"]
+    problems = [f"skew: key {key} is in both tables" for keys in reads for key in keys]
+    return problems + findings(g2.check([op for op in history.ops if op.f == "insert"]))
 
 
 async def _is_absent(client: SqlClient, way: str, key: int, other: int) -> bool:

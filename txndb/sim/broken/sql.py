@@ -13,6 +13,7 @@ from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor import foreign_keys
+from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.lock_rows import LockRows
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
@@ -67,8 +68,18 @@ async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
     return [None] * len(places)
 
 
+_first_elements = BoundsCode._first_elements
+
+
+def _skipping_unlocked(self: BoundsCode, x: ExecContext, given: list[bytes], reverse: bool) -> Any:
+    return _first_elements(
+        self, x if x.txn is None else x.with_view(x.txn.unlocked_view(at_once=True)), given, reverse
+    )
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
+    "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K8": [Variant(LockRows, "_look", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],

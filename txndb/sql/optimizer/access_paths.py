@@ -277,7 +277,9 @@ class AccessPaths:
         members, rows = [first], first.rows
         for (cost, member), own in rest:
             fewer = rows * member.rows / self.table_rows
-            if sources.isdisjoint(own) and cost < (rows - fewer) * costs.FETCH:
+            if sources.isdisjoint(own) and cost < (rows - fewer) * costs.FETCH + self._context.penalty(
+                "indexscan"
+            ):
                 members.append(member)
                 total, rows, sources = total + cost, fewer, sources | own
         return (total, IndexCombination("AND", tuple(members), rows)) if len(members) > 1 else None

@@ -135,6 +135,11 @@ def project(below: Logical, columns: Sequence[Col], computed: Mapping[int, Expr]
     )
 
 
+def as_projection(node: Logical) -> Project:
+    """Return the plan with a projection on top. The binder omits one that would change nothing."""
+    return node if isinstance(node, Project) else project(node, node.columns)
+
+
 class Join(Logical, frozen=True, eq=False):
     """A join. It has the left columns and then the right ones, but a semi or anti join has only the left ones. A cross
     join has no conditions."""

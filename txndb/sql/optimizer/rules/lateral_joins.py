@@ -38,8 +38,8 @@ def lateral_joins(plan: lo.Logical) -> lo.Logical:
 def _as_join(node: lo.Apply) -> lo.Logical | None:
     if node.kind not in ("scalar", "lateral", "lateral-left"):
         return None
-    top = node.subplan
-    if isinstance(top, lo.Project) and isinstance(top.input, lo.Aggregation) and not top.input.keys:
+    top = lo.as_projection(node.subplan)
+    if isinstance(top.input, lo.Aggregation) and not top.input.keys:
         return _grouped(node, top, top.input)
     found = Correlation(node).for_join(top)
     if found is None or (node.kind == "scalar" and not matches_once(*found)):

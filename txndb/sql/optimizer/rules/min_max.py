@@ -68,7 +68,7 @@ def _has_index(scan: lo.Scan, column: Col, fixed: set[int]) -> bool:
 
 def _without_aggregation(node: lo.Apply) -> lo.Logical:
     """A scalar subquery is NULL without a row, as min and max are. So it needs no aggregation over the one row."""
-    match node.subplan:
+    match lo.as_projection(node.subplan):
         case lo.Project(
             columns=(made,),
             exprs=(Col(),),

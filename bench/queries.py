@@ -1,0 +1,121 @@
+"""Runs a shop's queries or TPC-H on txndb and on PostgreSQL, compares the answers, and prints the processor times.
+
+Nothing is prepared, so both servers may plan for the values. The exit status is 1 if an answer differs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import geometric_mean
+
+import psycopg
+from catalog import processor_ms
+from run import number, replace_between
+from shop import shop
+from suite import Query, Suite
+from tpch import tpch
+
+from txndb.tools.localcluster import LocalCluster, wait_replicated
+
+sys.path.append(str(Path(__file__).parents[1]))
+from tests.postgres import temporary_postgres
+
+SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
+"""Each suite with its usual scale."""
+ROUNDS = 3
+ROUND_S = 0.1
+"""A short query is repeated for this long, because the kernel accounts for a running thread only now and then."""
+IDLE_SHARE = 0.1
+SETTLE_S_MAX = 120
+POSTGRES_SETTINGS = ("max_parallel_workers_per_gather = 0", "jit = off", "work_mem = '64MB'")
+
+
+class Server:
+    """A connection, and the processes that work for it. Without `pids` the server is PostgreSQL."""
+
+    def __init__(self, url: str, pids: Sequence[int] = ()) -> None:
+        self.connection = psycopg.connect(url, autocommit=True, prepare_threshold=None)
+        self.is_postgres = not pids
+        self.pids = pids or [self.connection.info.backend_pid]
+        for setting in ("timezone = 'UTC'", *(POSTGRES_SETTINGS if self.is_postgres else ())):
+            self.connection.execute(f"SET {setting}")
+
+    def load(self, suite: Suite) -> None:
+        """Create and analyze the tables, and wait until the server has finished its work in the background."""
+        for table in suite.tables:
+            self.connection.execute(f"CREATE TABLE {table.name} ({table.columns})")
+            with self.connection.cursor().copy(f"COPY {table.name} FROM STDIN (FORMAT csv)") as copy:
+                for piece in table.csv():
+                    copy.write(piece)
+        for text in (*suite.definitions, "VACUUM ANALYZE" if self.is_postgres else "ANALYZE"):
+            self.connection.execute(text)
+        for _ in range(SETTLE_S_MAX):
+            before_ms = processor_ms(self.pids)
+            time.sleep(1)
+            if processor_ms(self.pids) - before_ms < 1000 * IDLE_SHARE:
+                break
+
+    def measure(self, query: Query) -> tuple[float, list[list[bytes | None]]]:
+        """Return the mean milliseconds of the best round, and the answer as it was sent."""
+        means = []
+        for _ in range(ROUNDS):
+            began, before_ms, runs = time.monotonic(), processor_ms(self.pids), 0
+            while not runs or time.monotonic() - began < ROUND_S:
+                result = self.connection.execute(query.text, query.values).pgresult
+                runs += 1
+            means.append((processor_ms(self.pids) - before_ms) / runs)
+        assert result is not None
+        return min(means), [
+            [result.get_value(r, c) for c in range(result.nfields)] for r in range(result.ntuples)
+        ]
+
+
+def run(suite: Suite, sizes: Sequence[int]) -> tuple[str, bool]:
+    """Return the table for clusters of these sizes, and whether all answers were equal."""
+    with temporary_postgres() as url:
+        peer = Server(url)
+        peer.load(suite)
+        expected = [peer.measure(query) for query in suite.queries]
+    rows = [[query.name, f"{number(ms)} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
+    last, is_right = ["**geometric mean**", ""], True
+    for size in sizes:
+        with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), size) as cluster:
+            if size > 1:
+                wait_replicated(cluster.nodes)
+            server = Server(cluster.nodes[0].url, [node.info.pid for node in cluster.nodes])
+            server.load(suite)
+            ratios = []
+            for row, query, (peer_ms, answer) in zip(rows, suite.queries, expected, strict=True):
+                ms, found = server.measure(query)
+                ratios.append(ms / peer_ms)
+                is_right &= found == answer
+                row.append(f"{ratios[-1]:.1f}{'' if found == answer else ' **wrong answer**'}")
+            last.append(f"**{geometric_mean(ratios):.1f}**")
+    head = ["query", "PostgreSQL", *(f"times that, {size} node{'s' * (size > 1)}" for size in sizes)]
+    lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]
+    return "\n".join(lines) + "\n", is_right
+
+
+def main() -> int:
+    """Parse the options, measure, print."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suite", choices=SUITES)
+    parser.add_argument("--scale", type=float, help="1 for shop and 0.1 for tpch, if not given")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[1], help="the sizes of the clusters")
+    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
+    options = parser.parse_args()
+    make, scale = SUITES[options.suite]
+    text, is_right = run(make(options.scale or scale), options.nodes)
+    print(text)
+    if options.write is not None:
+        replace_between(options.write, options.suite, text)
+    return 0 if is_right else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
