@@ -20,9 +20,11 @@ from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.ddl.spans import key_text
-from txndb.sql.optimizer.explain import explain
+from txndb.sql.explain.describe import PlanDescriber
+from txndb.sql.explain.formats import Style, plan_lines
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.statement_stats import StatementStats
+from txndb.sql.types import DEFAULT_CONTEXT
 
 T = TypeVar("T")
 PAGES: Final = ("overview", "ranges", "sessions", "statements", "traces", "jobs", "logs")
@@ -262,7 +264,8 @@ def _statement_row(title: str, key: StatementKey, tally: StatementStats) -> tupl
     shown = tag("code", key.text)
     if tally.plan is not None:
         name = sha256(f"{title} {key}".encode()).hexdigest()[:12]
-        lines = (line.removesuffix(line.lstrip()) + for_log(line) for line in explain(tally.plan))
+        plan = plan_lines(PlanDescriber(tally.plan, DEFAULT_CONTEXT).tree(), Style(costs=False))
+        lines = (line.removesuffix(line.lstrip()) + for_log(line) for line in plan)
         shown = tag("details", tag("summary", shown, id=name), tag("pre", "\n".join(lines)))
     times = map(duration, (tally.total_us / tally.calls, tally.longest_us, tally.total_us))
     return shown, f"{tally.calls:,}", f"{tally.failed.calls:,}", *times

@@ -56,7 +56,7 @@ def test_as_a_scan(how):
                 await session.execute("CREATE INDEX ON indexed (lower(s))")  # the rows move, the entries stay
         for condition in CONDITIONS:
             plan = "EXPLAIN SELECT k FROM indexed WHERE " + condition.format("'1'", "'{1}'", "'abc'")
-            assert "Inverted Index Scan" in str(await rows(session, plan))
+            assert "Bitmap Index Scan" in str(await rows(session, plan))
             for _ in range(25):
                 where = f"WHERE {condition.format(*values(rng))} ORDER BY k"
                 expected = await rows(session, f"SELECT k FROM plain {where}")

@@ -63,7 +63,7 @@ def test_a_subquerys_value_bounds_an_index() -> None:
             "\n".join(row[0] for row in (await session.execute(f"EXPLAIN {sql}")).rows)
             for sql in ("DELETE FROM o WHERE a = (SELECT id FROM i ORDER BY id LIMIT 1)",)
         ]
-        assert "first" in plan and "Point" in plan, plan
+        assert "InitPlan 1 (returns $0)" in plan and "Index Cond: (a = $0)" in plan, plan
         sql = "SELECT a FROM o WHERE a = (SELECT min(id) + 1 FROM i) AND b > (SELECT 1)"
         assert (await session.execute(sql)).rows == [(2,)]
         for value in ("(SELECT id FROM i WHERE id < 0)", "(SELECT NULL::int)"):
@@ -82,15 +82,15 @@ def test_a_subquerys_value_bounds_an_index() -> None:
 @pytest.mark.parametrize(
     ("left", "right", "shown"),
     [
-        ("interval '24 hours'", "a * interval '1 day'", "key('24:00:00')"),
-        ("(1, 'NaN'::float8)", "a, 'NaN'::float8", "key(NaN)"),
+        ("interval '24 hours'", "a * interval '1 day'", "key('24:00:00'::interval)"),
+        ("(1, 'NaN'::float8)", "a, 'NaN'::float8", "key('NaN'::double precision)"),
     ],
 )
 def test_explain_shows_a_constant_that_is_looked_up_by_its_equality_key(left, right, shown):
     async def run() -> None:
         session = await _session()
         sql = f"SELECT {left} IN (SELECT {right} FROM o)"
-        assert shown in str((await session.execute(f"EXPLAIN {sql}")).rows)
+        assert shown in "".join(line for (line,) in (await session.execute(f"EXPLAIN VERBOSE {sql}")).rows)
         assert (await session.execute(sql)).rows == [(True,)]
 
     run_async(run())

@@ -17,6 +17,6 @@ def test_formats() -> None:
             for form in ("json", "yaml", "xml")
         )
     plan = json[0]["Plan"]
-    assert (plan["Node Type"], plan["Sort Key"], json[0]["Rows"]) == ("Sort", "b", 0)
-    assert yaml.startswith('- Plan:\n    Node Type: "Sort"\n')
+    assert (plan["Node Type"], plan["Sort Key"]) == ("Sort", ["b"])
+    assert yaml.startswith('- Plan: \n    Node Type: "Sort"\n')
     assert ElementTree.fromstring(xml).findtext(".//{*}Plans/{*}Plan/{*}Relation-Name") == "t"

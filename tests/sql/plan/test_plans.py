@@ -22,7 +22,7 @@ async def _explain(session: Session, text: str) -> str:
     if text.startswith("!"):
         error = await error_of(session, text[1:])
         return f"{error.code} {error.message}"
-    found = await outcome(session, f"EXPLAIN {text}")
+    found = await outcome(session, f"EXPLAIN (COSTS OFF) {text}")
     assert not found.error, f"{text}: {found.error} {found.message}"
     return "\n".join(row[0] or "" for row in found.rows or [])
 

@@ -164,7 +164,7 @@ def test_keys_bound_an_index_under_policies(keeper, ann):
             [line.strip() for (line,) in rows(one, f"EXPLAIN SELECT * FROM t WHERE {where}")]
             for one in (keeper, ann)
         ]
-        bounds = [[line for line in plan if line.startswith("Bounds")] for plan in plans]
+        bounds = [[line for line in plan if line.startswith("Index Cond")] for plan in plans]
         assert bounds[0] == bounds[1] != [], where
 
 

@@ -39,6 +39,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Const, Expr
 from txndb.sql.plan.logical import (
     Filter,
+    FromItem,
     Limit,
     Logical,
     Project,
@@ -69,8 +70,18 @@ def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scop
 def bind_item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
     plan = _item(binder, item, scope, lateral)
+    if not isinstance(item, ast.Join) and not isinstance(plan, Scan):
+        _note_names(binder.st, item, scope)
     scope.plans = dict.fromkeys(scope.tables, plan) | scope.plans
     return plan
+
+
+def _note_names(st: BindContext, item: ast.FromItem, scope: Scope) -> None:
+    """Record the names of the item that was last added to the scope."""
+    alias = scope.tables[-1]
+    named = {one.col: one.name for one in scope.columns if one.table == alias and isinstance(one.col, Col)}
+    name = item.name.name if isinstance(item, ast.TableRef) else ""
+    st.from_items.append(FromItem(alias, list(named), list(named.values()), name))
 
 
 def _item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:

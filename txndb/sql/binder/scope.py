@@ -23,7 +23,7 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchema
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
-from txndb.sql.plan.logical import ApplyKind, Logical
+from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
 
@@ -180,6 +180,7 @@ class BindContext:
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
         """The materialized CTEs that have been bound. The index of each is its number."""
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
+        self.from_items: list[FromItem] = []
         self.origins: dict[int, tuple[int, int]] = {}
         """Column id -> (table id, column number from 1), for result descriptions."""
         self.domains: dict[int, int] = {}

@@ -5,97 +5,139 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final, NamedTuple, cast
 
-from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.commands.explain_formats import format_document, parse_plan_lines
+from txndb.errors import sql_error
+from txndb.sql.bridge import interruptible
+from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc
+from txndb.sql.catalog.parameters import boolean
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.commands.options import check_options
-from txndb.sql.optimizer.explain import explain
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.executable import Executable
+from txndb.sql.explain.describe import PlanDescriber
+from txndb.sql.explain.formats import Style, format_document, milliseconds, plan_lines, plan_properties
+from txndb.sql.explain.nodes import Node
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.redaction import for_log
+from txndb.sql.session.runner import inner_source
 from txndb.sql.session.session import Session
-from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.session.statement_stats import TEXT_CHARS
 from txndb.txn.tracing import STATEMENT, TRACED, Span, StatementTrace
 
-_JSON_OID = 114
-_EXPLAIN_OPTIONS = words("analyze verbose costs settings buffers wal timing summary format trace")
+_COLUMN_OIDS: Final = {"text": TEXT_OID, "yaml": TEXT_OID, "json": 114, "xml": TEXT_OID}
+_SWITCHES: Final = words("analyze verbose costs settings buffers wal timing summary trace")
+
+
+class Options(NamedTuple):
+    """The options of one EXPLAIN."""
+
+    format: str
+    style: Style
+    analyze: bool
+    settings: bool
+    summary: bool
+    trace: bool
+
+
+def _options(node: ast.Explain) -> Options:
+    check_options("EXPLAIN", node.options, _SWITCHES | {"format"})
+    for option in node.options:
+        if option.name == "format" and option.value is None:
+            raise sql_error("42601", "format requires a parameter")
+        if option.name == "format" and option.value not in _COLUMN_OIDS:
+            message = f'unrecognized value for EXPLAIN option "format": "{option.value}"'
+            raise sql_error("22023", message, position=option.pos)
+    given = {one.name: bool(boolean(one.value or "on")) for one in node.options if one.name in _SWITCHES}
+    analyze = given.get("analyze", False)
+    for name in ("wal", "timing", "trace"):
+        if given.get(name) and not analyze:
+            raise sql_error("22023", f"EXPLAIN option {name.upper()} requires ANALYZE")
+    on = (dict.fromkeys(_SWITCHES, False) | {"costs": True, "timing": analyze, "summary": analyze}) | given
+    style = Style(on["costs"], on["verbose"], on["timing"])
+    return Options(_format_of(node), style, analyze, on["settings"], on["summary"], on["trace"])
+
+
+class _Explainer:
+    """Describes, and with ANALYZE runs, the plan that the session has chosen for a statement."""
+
+    tree: Node
+
+    def __init__(self, session: Session, options: Options) -> None:
+        self.executes = options.analyze
+        self.times_us: dict[str, int] = {}
+        self._options, self._now_us = options, session.services.wall_us
+        self._is_generic = session.context.info.planner_settings.plan_cache_mode == "force_generic_plan"
+        self._began_us = self._now_us()
+
+    async def run(self, found: Executable, x: ExecContext) -> None:
+        chosen = await found.for_execution(x)
+        self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
+        if self.executes:
+            began_us = self._now_us()
+            await chosen.run(x)
+            self.times_us["Execution Time"] = max(0, self._now_us() - began_us)
+        schema_of = partial(_schema_name, x.catalog) if self._options.style.verbose else None
+        describer = PlanDescriber(chosen.plan, x.env, None if self._is_generic else x.params, schema_of)
+        self.tree = await interruptible(partial(describer.tree))
+
+
+def _schema_name(catalog: Catalog, table: TableDesc) -> str:
+    return cast(SchemaDesc, catalog.tracking(None).by_id(table.schema_id)).name
 
 
 async def explain_statement(
     session: Session, node: ast.Explain, source: Source, params: Any, block: Block | None
 ) -> Result:
-    inner = node.statement
-    if not isinstance(inner, PLANNED):
-        raise FeatureNotSupportedError("EXPLAIN of this statement is not supported", position=inner.pos)
-    check_options("EXPLAIN", node.options, _EXPLAIN_OPTIONS)
-    options = {o.name: (o.value or "on").lower() for o in node.options}
-    if options.get("format", "text") not in ("text", "xml", "json", "yaml"):
-        raise sql_error(
-            "22023",
-            f'unrecognized value for EXPLAIN option "format": "{options["format"]}"',
-            position=next(o.pos for o in node.options if o.name == "format"),
-        )
-    wrapped = Source(f"EXPLAINED {source.text}", inner, param_types=source.param_types)
-    with reading(session.services, block) as used:
-        _, found = await session.planner.planned(wrapped, used)
-    lines = explain(found.plan)
-    facts: dict[str, Any] = {"Plan": parse_plan_lines(lines)}
-    analyzed = node.analyze or options.get("analyze") in ("on", "true")
-    traced = options.get("trace") in ("on", "true")
-    if traced and not analyzed:
-        raise sql_error("22023", "EXPLAIN option TRACE requires ANALYZE")
-    if traced:  # a trace shows the activity of other sessions
+    options = _options(node)
+    if options.trace:  # a trace shows the activity of other sessions
         async with session.context.looking(block) as catalog:
             session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
-    if analyzed:
-        result, trace = await _timed(
-            session, source.text, partial(session.run_inner, wrapped, params, block), traced
-        )
-        spent_us = trace.spans[0].end_us - trace.spans[0].start_us
-        lines = [*lines, f"Rows: {result.tag.split()[-1]}", f"Execution Time: {spent_us / 1000:.3f} ms"]
-        facts |= {"Rows": int(result.tag.split()[-1]), "Execution Time": spent_us / 1000}
-        if traced:
-            lines += trace.lines()
-            facts["Trace"] = "\n".join(trace.lines())
-    if _format_of(node) != "text":
-        lines = [format_document(facts, _format_of(node))]
+    inner = inner_source(node, source)
+    inner.explainer = explainer = _Explainer(session, options)
+    work = partial(session.run_inner, inner, params, block)
+    trace: list[str] = []
+    if options.trace:
+        trace = (await _traced(session, source.text, work)).lines()
+    else:
+        await work()
+    times = {name: milliseconds(us) for name, us in explainer.times_us.items() if options.summary}
+    if options.format == "text":
+        lines = [*plan_lines(explainer.tree, options.style)]
+        lines += [*(f"{name}: {time} ms" for name, time in times.items()), *trace]
+    else:
+        query = {"Plan": plan_properties(explainer.tree, options.style), **times}
+        lines = [format_document(query | ({"Trace": "\n".join(trace)} if trace else {}), options.format)]
     return Result("EXPLAIN", explain_columns(node), [(line,) for line in lines])
 
 
-async def _timed(
-    session: Session, text: str, work: Callable[[], Awaitable[Result]], traced: bool
-) -> tuple[Result, StatementTrace]:
+async def _traced(session: Session, text: str, work: Callable[[], Awaitable[Result]]) -> StatementTrace:
     services = session.services
-    number = int.from_bytes(services.random_bytes(7)) + 1 if traced else 0
+    number = int.from_bytes(services.random_bytes(7)) + 1
     before = TRACED.set(number)
     try:
-        if traced:
-            await services.admin.record(number, on=True)
+        await services.admin.record(number, on=True)
         began_us = services.wall_us()
-        result = await work()
+        await work()
         whole = Span(services.host.node, STATEMENT, "", 0, began_us, services.wall_us(), number)
     finally:
         TRACED.reset(before)
-        collecting = services.host.spawn(services.admin.record(number, on=False), "trace") if traced else None
-    if collecting is None:
-        return result, StatementTrace(text, [whole])
+        collecting = services.host.spawn(services.admin.record(number, on=False), "trace")
     if not session.transactions.in_block:
         session.guard.defer_interrupts()  # it may have committed, and must not seem to have been cancelled (M7)
-    services.statements.traces.append(
-        StatementTrace.of(for_log(text[:TEXT_CHARS]), whole, await asyncio.shield(collecting))
-    )
-    return result, services.statements.traces[-1]
+    trace = StatementTrace.of(for_log(text[:TEXT_CHARS]), whole, await asyncio.shield(collecting))
+    services.statements.traces.append(trace)
+    return trace
 
 
 def _format_of(node: ast.Explain) -> str:
-    return next(((o.value or "").lower() for o in reversed(node.options) if o.name == "format"), "text")
+    return next((o.value or "" for o in reversed(node.options) if o.name == "format"), "text")
 
 
 def explain_columns(node: ast.Explain) -> tuple[ColumnInfo, ...]:
     """The one column of its result."""
-    return (ColumnInfo("QUERY PLAN", _JSON_OID if _format_of(node) == "json" else TEXT_OID),)
+    return (ColumnInfo("QUERY PLAN", _COLUMN_OIDS.get(_format_of(node), TEXT_OID)),)

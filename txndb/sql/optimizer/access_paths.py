@@ -169,6 +169,7 @@ class AccessPaths:
             covering=covering,
             ordering=ordering,
             reverse=reverse,
+            for_order=bool(ordering),
         )
 
     def _covers(self, index: IndexDesc, filters: Sequence[Expr]) -> bool:

@@ -43,6 +43,7 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
         startup_cost=read[0].startup_cost if read else 0.0,
         cost=sum(member.cost for member in read),
         table=scan.table,
+        alias=scan.alias,
         members=members,
         table_ids=tuple(member.table.id for member in tables),
         pruning=pruning,

@@ -98,6 +98,8 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         plan,
         locks=context.locking,
         changes_read=read,
+        change_names={change.number: change.table.name for change in st.changes},
+        from_items=tuple(st.from_items),
         calls=st.calls or len(set(targets)) < len(targets),  # two changes may hit the same row
         may_write=st.may_write,
         has_effects=st.has_effects,
@@ -121,6 +123,7 @@ def _choose(
     return {
         "root": main.root(planner),
         "changes": tuple((number, one.root(planner)) for number, one in changes),
+        "widths": context.estimator.widths,
     }
 
 

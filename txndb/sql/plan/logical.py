@@ -54,6 +54,15 @@ class _Passing(_Unary, frozen=True, eq=False):
         return msgspec.structs.replace(self, columns=inputs[0].columns, input=inputs[0])
 
 
+class FromItem(NamedTuple):
+    """The names that a FROM item gives to its columns, for EXPLAIN. `name` is that of its CTE or relation."""
+
+    alias: str
+    columns: list[Col]
+    names: list[str]
+    name: str
+
+
 class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     """A partitioned table, with its key over the columns of a scan."""
 

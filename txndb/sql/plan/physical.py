@@ -14,7 +14,7 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
-from txndb.sql.plan.logical import ApplyKind, JoinKind, LockTarget, PartitionLevel, SortItem
+from txndb.sql.plan.logical import ApplyKind, FromItem, JoinKind, LockTarget, PartitionLevel, SortItem
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import Lock
 
@@ -137,6 +137,8 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """Whether all columns of a unique index are given, so that point reads replace a scan."""
     covering: bool = True
     reverse: bool = False
+    for_order: bool = False
+    """Whether the plan relies on the order of the index. Only EXPLAIN reads this."""
     limit: tuple[Expr, ...] = ()
     """The sum of these expressions limits the rows needed after filtering. Empty means no limit."""
     lock: Lock = Lock.NONE
@@ -155,6 +157,7 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
     """The rows of the tables of a hierarchy, one after the other. `pruning`, if set, selects the tables to read."""
 
     table: TableDesc
+    alias: str
     members: tuple[Physical, ...]
     table_ids: tuple[int, ...]
     pruning: object = None
@@ -452,6 +455,11 @@ ModifyPlan = InsertPlan | UpdatePlan | DeletePlan
 Root = Physical | ModifyPlan
 
 
+def rows_of(root: Root) -> Physical:
+    """Return the operator that makes the rows that a statement returns or writes."""
+    return root if isinstance(root, Physical) else root.source if isinstance(root, InsertPlan) else root.input
+
+
 class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """A planned statement. The rows of a query's root hold exactly its output columns."""
 
@@ -479,3 +487,8 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """Whether the plan may improve if lifted literals are constants that match an index's predicate or expression."""
     changes: tuple[tuple[int, Any], ...] = ()
     """The data-modifying CTEs in the order they run, each as (the number that identifies its result, its root)."""
+    change_names: dict[int, str] = {}
+    """The names of the data-modifying CTEs, by number. This and the following fields are only for EXPLAIN."""
+    from_items: tuple[FromItem, ...] = ()
+    widths: dict[int, float] = {}
+    """The estimated bytes of the columns of tables, by id."""

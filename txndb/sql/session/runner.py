@@ -103,13 +103,18 @@ class QueryRunner:
             if alone and found.kind == "SELECT" and not self._context.reads_only:
                 # FOR UPDATE was not visible in the text's cached kind
                 return await self._transactions.autocommit(lambda own: self.run(own, source, params))
-            if found.locks:  # a volatile function fails only if it does write
+            # A volatile function fails only if it does write.
+            if found.locks and (source.explainer is None or source.explainer.executes):
                 block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
         columns, source.plan = check_described_columns(found, source), found.plan
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.materialize(block)
         x = self._context.exec_context(block, catalog, ())
         x.params = found.parameters(self._values(found, source, params))
+        if source.explainer is not None:
+            await source.explainer.run(found, x)
+            block.check_lease()
+            return Result("EXPLAIN")
         if in_pieces and found.may_be_long:
             answer = StreamingResult(block, found.stream(x, to_the_end=True), self._guard, self._transactions)
             rest = answer if await answer.gather() else None
@@ -179,6 +184,9 @@ class QueryRunner:
         columns = check_described_columns(past, source)
         x = self._context.exec_context(block, catalog, ())
         x.params = past.parameters(self._values(past, source, params))
+        if source.explainer is not None:
+            await source.explainer.run(past, x)
+            return Result("EXPLAIN")
         count, rows = await past.run(x)
         return Result(_tag(past.kind, count), columns, rows)
 
@@ -199,7 +207,7 @@ class QueryRunner:
 
     async def describe(self, made: PreparedStatement, source: Source) -> None:
         """Find a prepared statement's parameter types and result columns. `source` is the statement's own, or for
-        DECLARE that of the cursor's query; DECLARE itself has no columns."""
+        DECLARE and EXPLAIN that of the inner statement, whose columns are not the statement's."""
         itself = source is made.source
         with reading(self._context.services, self._transactions.current) as used:
             try:
@@ -236,7 +244,7 @@ class QueryRunner:
         self, node: ast.DeclareCursor, source: Source, params: Sequence[object], block: Block
     ) -> Cursor:
         """Open the cursor of a DECLARE, positioned before the first row."""
-        inner = query_of_cursor(node, source)
+        inner = inner_source(node, source)
         catalog, found = await self._planner.planned(inner, block)
         if found.plan.as_of is not None:
             raise sql_error(
@@ -268,9 +276,12 @@ class QueryRunner:
         await self._queries.materialize(block)
 
 
-def query_of_cursor(node: ast.DeclareCursor, source: Source) -> Source:
-    """The query of a DECLARE as a source of its own."""
-    inner = Source(f"CURSOR {source.text}", node=node.query, offset=source.offset)
+def inner_source(node: ast.DeclareCursor | ast.Explain, source: Source) -> Source:
+    """Return the statement within a DECLARE or an EXPLAIN as a source of its own."""
+    statement = node.statement if isinstance(node, ast.Explain) else node.query
+    if isinstance(statement, ast.DeclareCursor):
+        statement = statement.query
+    inner = Source(f"INNER {source.text}", node=statement, offset=source.offset)
     inner.param_types = source.param_types
     inner.kinds = source.kinds
     inner.variables = source.variables

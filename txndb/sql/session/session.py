@@ -41,7 +41,7 @@ from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
-from txndb.sql.session.runner import QueryRunner, query_of_cursor
+from txndb.sql.session.runner import QueryRunner, inner_source
 from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
 from txndb.sql.session.temporary import TemporaryTables
@@ -340,7 +340,10 @@ class Session:
         if isinstance(node, (*PLANNED, CallProcedure)):
             await self.runner.describe(made, source)
         elif isinstance(node, ast.DeclareCursor):
-            await self.runner.describe(made, query_of_cursor(node, source))
+            await self.runner.describe(made, inner_source(node, source))
+        elif isinstance(node, ast.Explain) and not isinstance(node.statement, ast.Execute):
+            await self.runner.describe(made, inner_source(node, source))
+            made.set_described(self.utilities.columns(self, node))
         else:
             made.set_described(self.utilities.columns(self, node))
             made.param_types = tuple(t for t in source.param_types if t is not None)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from txndb.limits import PARAMETERS_MAX
 from txndb.sql.binder.variables import Variables
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.parse.normalize import Lifted, Normalized, normalize
 from txndb.sql.plan.physical import Plan
@@ -20,6 +22,16 @@ _LIFTED = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 
 NORMALIZED_CHARS: Final = 512
 """Longer texts are normalised each time."""
+
+
+class Explainer(Protocol):
+    """Takes the place of a statement's execution, for EXPLAIN."""
+
+    executes: bool
+    """Whether it runs the statement."""
+
+    async def run(self, found: Executable, x: ExecContext) -> None:
+        """Explain the statement. This is called again if the transaction is retried."""
 
 
 class Source(msgspec.Struct, eq=False):
@@ -45,6 +57,7 @@ class Source(msgspec.Struct, eq=False):
     """The client's original text, if literals were lifted from it."""
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
+    explainer: Explainer | None = None
 
     def restore_literals(self, services: SqlServices) -> None:
         """Put the lifted literals back into the statement, for this and later executions."""

@@ -1,0 +1,417 @@
+"""Turns a physical plan into the tree of nodes that PostgreSQL would show for it.
+
+Projections are no nodes. A filter, or the subplan of an expression, belongs to the node below it. Each operator is told
+which of its columns are wanted above, and these make up its output and its width.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import count
+from typing import Any, Final, cast
+
+from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.explain.expressions import ColumnText, ExprPrinter, conjunction
+from txndb.sql.explain.nodes import Node, Properties
+from txndb.sql.explain.scans import ScanDescriber
+from txndb.sql.optimizer.partition_pruning import Pruning
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import Col, Const, Expr, columns_of, is_volatile
+from txndb.sql.types import EvalContext
+from txndb.sql.types.core import UNKNOWN
+
+Wanted = Sequence[Expr]
+
+WIDTH_UNKNOWN: Final = 32.0
+"""The bytes of a value of variable length without statistics, as in PostgreSQL."""
+_CANNOT_FILTER: Final = frozenset(
+    {"Sort", "Incremental Sort", "Limit", "Unique", "Append", "SetOp", "WindowAgg", "LockRows"}
+)
+
+
+class PlanDescriber:
+    """Describes one plan. `values` are those of its parameters, or None to show the parameters themselves. `schema_of`
+    is given with VERBOSE."""
+
+    def __init__(
+        self,
+        plan: ph.Plan,
+        env: EvalContext,
+        values: Sequence[Any] | None = None,
+        schema_of: Callable[[TableDesc], str] | None = None,
+    ) -> None:
+        self._plan = plan
+        roots = (plan.root, *(change for _, change in plan.changes))
+        self._is_single = sum(_count_relations(ph.rows_of(root)) for root in roots) <= 1
+        self._printer = ExprPrinter(values, env, qualifies=not self._is_single or schema_of is not None)
+        self._scans = ScanDescriber(plan, self._printer, schema_of)
+        columns = (column for item in plan.from_items for column in item.columns)
+        self._widths = {
+            one.id: float(one.type.length) for one in columns if one.type.length > 0
+        } | plan.widths
+        self._ctes: dict[int, Node] = {}
+        self._recursions: dict[int, str] = {}
+        self._subplan_numbers, self._init_plan_params = count(1), count()
+
+    def tree(self) -> Node:
+        """Return the root node, with the CTEs as its init plans."""
+        root = self._root(self._plan.root)
+        for number, change in self._plan.changes:
+            root.attach(self._root(change), "InitPlan", f"CTE {self._plan.change_names[number]}")
+        for cte in self._ctes.values():
+            root.attach(cte, "InitPlan", cte.subplan_name)
+        return root
+
+    def _root(self, root: ph.Root) -> Node:
+        return self._whole(root) if isinstance(root, ph.Physical) else self._modification(root)
+
+    def _whole(self, operator: ph.Physical) -> Node:
+        """Describe an operator of which all columns are wanted."""
+        if not isinstance(operator, ph.ProjectRows):
+            return self._node(operator, _columns(operator))
+        return self._with_output(
+            self._input(operator.input, operator.exprs).estimated_as(operator), operator.exprs
+        )
+
+    def _node(self, operator: ph.Physical, wanted: Wanted) -> Node:
+        yield_point()
+        node = _DESCRIBERS[type(operator)](self, operator, wanted)
+        return self._with_output(node.estimated_as(operator), wanted)
+
+    def _input(self, operator: ph.Physical, *exprs: Iterable[Expr]) -> Node:
+        """Describe an input, of which the columns in these expressions are wanted."""
+        read = {i: column for some in exprs for expr in some for i, column in columns_of(expr).items()}
+        return self._node(operator, [column for i, column in read.items() if i in operator.layout])
+
+    def _with_output(self, node: Node, exprs: Wanted) -> Node:
+        bare = self._printer.columns if self._is_single else ()
+        node.output = [self._printer.text(expr, bare) for expr in exprs]
+        node.width = sum(map(self._width, exprs))
+        return node
+
+    def _width(self, expr: Expr) -> float:
+        if isinstance(expr, Col) and expr.id in self._widths:
+            return self._widths[expr.id]
+        return expr.type.length if expr.type.length > 0 else WIDTH_UNKNOWN
+
+    def _define(self, operator: ph.Physical, exprs: Sequence[Expr], first_slot: int = 0) -> None:
+        """Learn the expressions of the operator's columns, from a slot on."""
+        made = [(i, exprs[slot - first_slot]) for i, slot in operator.layout.items() if slot >= first_slot]
+        self._printer.define(made)
+        self._widths |= {column_id: self._width(expr) for column_id, expr in made}
+
+    def _condition(self, conditions: Iterable[Expr]) -> str:
+        return conjunction(self._printer.texts(conditions))
+
+    # --- statements that write
+
+    def _modification(self, plan: ph.ModifyPlan) -> Node:
+        rows, scans, name = ph.rows_of(plan), self._scans, plan.table.name
+        if isinstance(plan, ph.InsertPlan):
+            operation, alias, below = "Insert", scans.unique_alias(name), self._whole(rows)
+        else:
+            operation = "Delete" if isinstance(plan, ph.DeletePlan) else "Merge" if plan.actions else "Update"
+            below = self._node(rows, [column for column in _columns(rows) if self._is_shown(plan, column)])
+            alias = scans.alias_of.get(next(iter(plan.layout), 0), name)
+        scans.name_columns(plan.table, alias, plan.layout)
+        node = scans.on_table(operation, plan.table, alias)
+        node.type, node.properties["Operation"] = "ModifyTable", operation
+        node.operator, node.startup_cost, node.cost = plan, rows.startup_cost, rows.cost
+        node.rows = 0.0 if plan.returning is None else rows.rows
+        if isinstance(plan, ph.InsertPlan) and plan.conflict is not None:
+            indexes = (plan.table.primary, *plan.table.indexes)
+            node.details = {
+                "Conflict Resolution": "UPDATE" if plan.conflict.update else "NOTHING",
+                "Conflict Arbiter Indexes": [one.name for one in indexes if one.id in plan.conflict.arbiters],
+            }
+            if plan.conflict.condition is not None:
+                excluded = {i: at - plan.table.next_position for i, at in plan.conflict.layout.items()}
+                scans.name_columns(plan.table, "excluded", {i: at for i, at in excluded.items() if at >= 0})
+                node.details["Conflict Filter"] = self._printer.text(plan.conflict.condition, ())
+        node.attach(below, "Outer")
+        return self._with_output(node, plan.returning or ())
+
+    def _is_shown(self, plan: ph.ModifyPlan, column: Col) -> bool:
+        return column.id not in plan.layout or not plan.table.column_at(plan.layout[column.id]).hidden
+
+    # --- operators that are folded into the node below
+
+    def _projection(self, operator: ph.ProjectRows, wanted: Wanted) -> Node:
+        exprs = [operator.exprs[operator.layout[i]] for expr in wanted for i in columns_of(expr)]
+        node = self._input(operator.input, exprs)
+        self._define(operator, operator.exprs)
+        return node
+
+    def _filter(self, operator: ph.FilterRows, wanted: Wanted) -> Node:
+        node, conditions = self._input(operator.input, wanted, operator.conditions), operator.conditions
+        if not any(columns_of(one) or is_volatile(one) for one in conditions):
+            details = {"One-Time Filter": self._condition(conditions)}
+            return Node("Result", details=details, children=[] if details == _NEVER else [node])
+        if node.type in _CANNOT_FILTER:
+            item, below = self._scans.from_item(operator.input), node
+            node = self._scans.on("Subquery Scan", "", "", (item and item.alias) or "subquery")
+            node.attach(below, "Subquery")
+        bare = self._scans.bare_columns(operator.input) if node.type.endswith("Scan") else None
+        texts = [self._printer.text(one, bare) for one in conditions]
+        if earlier := node.details.get("Filter"):
+            texts.insert(0, earlier)
+        else:
+            node.unfiltered = operator.input
+        node.details["Filter"] = conjunction(texts)
+        return node
+
+    def _subquery(self, operator: ph.ApplyRows, wanted: Wanted) -> Node:
+        printer, first_slot = self._printer, operator.input.width
+        if operator.first is not None:
+            printer.outer_params[operator.first] = f"${next(self._init_plan_params)}"
+        node = self._input(operator.input, wanted, (column for column, _ in operator.outer))
+        printer.outer_params |= {index: printer.text(column, ()) for column, index in operator.outer}
+        subplan = self._whole(operator.subplan)
+        if operator.kind.startswith("lateral"):
+            self._define(operator, _slots(operator.subplan), first_slot)
+            return _join_node(
+                "Nested Loop", "INNER" if operator.kind == "lateral" else "LEFT", node, subplan, {}
+            )
+        number = next(self._subplan_numbers)
+        if operator.outer or operator.kind == "set":
+            text = f"({'' if operator.outer else 'hashed '}SubPlan {number})"
+            node.attach(subplan, "SubPlan", f"SubPlan {number}")
+        else:
+            text = printer.outer_params.get(operator.first or 0) or f"${next(self._init_plan_params)}"
+            node.attach(subplan, "InitPlan", f"InitPlan {number} (returns {text})")
+        if operator.keyed is not None:
+            hashed, other = self._whole(operator.keyed.subplan), next(self._subplan_numbers)
+            node.attach(hashed, "SubPlan", f"SubPlan {other}")
+            text = f"(alternatives: SubPlan {number} or hashed SubPlan {other})"
+        for column_id in (i for i, slot in operator.layout.items() if slot >= first_slot):
+            printer.columns[column_id] = ColumnText(text, text)
+            self._widths[column_id] = 1.0 if operator.kind == "exists" else subplan.width
+        return node
+
+    # --- scans
+
+    def _constants(self, operator: ph.ConstantRows, wanted: Wanted) -> Node:
+        if len(operator.exprs) > 1:
+            return self._scans.derived("Values Scan", "", "", operator)
+        if not operator.exprs:
+            return Node("Result", details=dict(_NEVER))
+        self._define(operator, operator.exprs[0])
+        return Node("Result")
+
+    def _hierarchy(self, operator: ph.AppendRows, wanted: Wanted) -> Node:
+        scans = self._scans
+        alias = scans.parent_alias = scans.unique_alias(operator.alias)
+        node, kept = Node("Append"), self._unpruned(operator)
+        for table_id, member in zip(operator.table_ids, operator.members, strict=True):
+            if table_id in kept:
+                node.attach(self._node(member, wanted), "Member")
+        scans.parent_alias = ""
+        scans.name_columns(operator.table, alias, operator.layout)
+        if operator.pruning is not None:
+            node.details["Subplans Removed"] = len(operator.members) - len(node.children)
+        return node if operator.members else Node("Result", details=dict(_NEVER))
+
+    def _unpruned(self, operator: ph.AppendRows) -> Sequence[int]:
+        """Return the tables that may be read, as far as the values of the parameters tell."""
+        if (pruning := cast(Pruning | None, operator.pruning)) is not None:
+            values = [
+                one.value for one in map(self._printer.with_values, pruning.values) if isinstance(one, Const)
+            ]
+            if len(values) == len(pruning.values):
+                return pruning.members(values)
+        return operator.table_ids
+
+    def _cte_name(self, operator: ph.Physical) -> str:
+        item = self._scans.from_item(operator)
+        return (item and item.name) or "cte"
+
+    def _shared(self, operator: ph.SharedRows, wanted: Wanted) -> Node:
+        name = self._cte_name(operator)
+        if operator.number not in self._ctes:
+            rows = self._ctes[operator.number] = self._whole(operator.input)
+            rows.subplan_name = f"CTE {name}"
+        return self._scans.derived("CTE Scan", "CTE Name", name, operator)
+
+    def _recursion(self, operator: ph.RecursiveRows, wanted: Wanted) -> Node:
+        name = self._recursions[operator.number] = self._cte_name(operator)
+        node = self._scans.derived("CTE Scan", "CTE Name", name, operator)
+        union = Node("Recursive Union").estimated_as(operator)
+        union.attach(base := self._whole(operator.base), "Outer")
+        union.attach(self._whole(operator.step), "Inner")
+        union.width = base.width
+        node.attach(union, "InitPlan", f"CTE {name}")
+        return node
+
+    def _working_table(self, operator: ph.WorkingTable, wanted: Wanted) -> Node:
+        if operator.number in self._recursions:
+            return self._scans.derived(
+                "WorkTable Scan", "CTE Name", self._recursions[operator.number], operator
+            )
+        return self._scans.derived("CTE Scan", "CTE Name", self._plan.change_names[operator.number], operator)
+
+    # --- joins
+
+    def _equalities(self, operator: ph.HashJoin | ph.MergeJoin) -> str:
+        pairs = zip(*map(self._printer.texts, (operator.left_keys, operator.right_keys)), strict=True)
+        return conjunction(f"({left} = {right})" for left, right in pairs)
+
+    def _keyed_join(self, operator: ph.HashJoin | ph.MergeJoin, wanted: Wanted) -> Node:
+        left = self._input(operator.left, wanted, operator.conditions, operator.left_keys)
+        if isinstance(operator, ph.BatchedJoin):
+            self._printer.outer_params[operator.param] = (
+                f"batch of {self._printer.text(operator.left_keys[0], ())}"
+            )
+        right = self._input(operator.right, wanted, operator.conditions, operator.right_keys)
+        keys, others = self._equalities(operator), {"Join Filter": self._condition(operator.conditions)}
+        if isinstance(operator, ph.BatchedJoin):
+            return _join_node("Nested Loop", operator.kind, left, right, {"Batched Cond": keys} | others)
+        if isinstance(operator, ph.MergeJoin):
+            return _join_node("Merge Join", operator.kind, left, right, {"Merge Cond": keys} | others)
+        table = Node("Hash", children=[right], output=right.output, width=right.width).estimated_as(
+            operator.right
+        )
+        table.startup_cost = table.cost
+        return _join_node("Hash Join", operator.kind, left, table, {"Hash Cond": keys} | others)
+
+    def _loop_join(self, operator: ph.LoopJoin, wanted: Wanted) -> Node:
+        left, right = (self._input(side, wanted, operator.conditions) for side in operator.inputs())
+        rows = Node("Materialize", children=[right], output=right.output, width=right.width)
+        details = {"Join Filter": self._condition(operator.conditions)}
+        return _join_node("Nested Loop", operator.kind, left, rows.estimated_as(operator.right), details)
+
+    def _lookup_join(self, operator: ph.LookupJoin, wanted: Wanted) -> Node:
+        scan, first_slot = operator.inner, operator.left.width
+        left = self._input(operator.left, wanted, operator.conditions, scan.bounds.exprs())
+        slots = {slot: Col(UNKNOWN, column_id) for column_id, slot in scan.layout.items()}
+        own = {i: slots[slot - first_slot] for i, slot in operator.layout.items() if slot >= first_slot}
+        read = (own[i] for expr in wanted for i in columns_of(expr) if i in own)
+        inner = self._input(scan, read, operator.conditions)
+        inner.reader = operator
+        self._printer.define(own.items())
+        return _join_node(
+            "Nested Loop", operator.kind, left, inner, {"Join Filter": self._condition(operator.conditions)}
+        )
+
+    # --- other operators
+
+    def _aggregation(self, operator: ph.HashAggregate, wanted: Wanted) -> Node:
+        below = self._input(operator.input, operator.keys, operator.aggregates)
+        title, strategy = ("GroupAggregate", "Sorted") if operator.ordered else ("HashAggregate", "Hashed")
+        if not operator.keys:
+            title, strategy = "Aggregate", "Plain"
+        details = {"Group Key": self._printer.texts(operator.keys)}
+        self._define(operator, (*operator.keys, *operator.aggregates))
+        return Node("Aggregate", title, {"Strategy": strategy, "Partial Mode": "Simple"}, details, [below])
+
+    def _window(self, operator: ph.WindowRows, wanted: Wanted) -> Node:
+        below = self._input(operator.input, wanted, operator.calls)
+        self._define(operator, operator.calls, operator.input.width)
+        return Node("WindowAgg", children=[below])
+
+    def _sort(self, operator: ph.SortRows, wanted: Wanted) -> Node:
+        exprs = [item.expr for item in operator.items]
+        below = self._input(operator.input, wanted, exprs)
+        details = {
+            "Sort Key": list(map(self._printer.sort_key, operator.items)),
+            "Presorted Key": self._printer.texts(exprs[: operator.presorted]),
+            "Sort Limit": " + ".join(self._printer.texts(operator.limit)),
+        }
+        return Node("Incremental Sort" if operator.presorted else "Sort", details=details, children=[below])
+
+    def _distinct(self, operator: ph.DistinctRows, wanted: Wanted) -> Node:
+        below = self._input(operator.input, wanted, operator.keys)
+        return Node("Unique", details={"Unique Key": self._printer.texts(operator.keys)}, children=[below])
+
+    def _lock_rows(self, operator: ph.ClaimedRows, wanted: Wanted) -> Node:
+        policies = sorted({"NOWAIT" if target.nowait else "SKIP LOCKED" for target in operator.targets})
+        return Node(
+            "LockRows", details={"Wait Policy": policies}, children=[self._input(operator.input, wanted)]
+        )
+
+    def _set_operation(self, operator: ph.SetOperation, wanted: Wanted) -> Node:
+        inputs = list(_union_members(operator)) if operator.op == "UNION" else operator.inputs()
+        first = self._node(inputs[0], _slots(inputs[0]))
+        self._define(operator, _slots(inputs[0]))
+        members = [first, *map(self._whole, inputs[1:])]
+        if operator.op != "UNION":
+            command = operator.op.title() + " All" * operator.all
+            node = Node(
+                "SetOp", f"HashSetOp {command}", {"Strategy": "Hashed", "Command": command}, children=[first]
+            )
+            node.attach(members[1], "Inner")
+            return node
+        node = Node("Append", startup_cost=first.startup_cost, width=first.width)
+        node.cost, node.rows = sum(one.cost for one in members), sum(one.rows for one in members)
+        for member in members:
+            node.attach(member, "Member")
+        return node if operator.all else Node("Unique", children=[node])
+
+
+_NEVER: Final = {"One-Time Filter": "false"}
+
+
+def _join_node(type_: str, kind: str, outer: Node, inner: Node, details: Properties) -> Node:
+    title = type_ if kind == "INNER" else f"{type_.removesuffix(' Join')} {kind.title()} Join"
+    node = Node(type_, title, {"Join Type": kind.title()}, details, [outer])
+    node.attach(inner, "Inner")
+    return node
+
+
+def _columns(operator: ph.Physical) -> list[Col]:
+    return [Col(UNKNOWN, column_id) for column_id in sorted(operator.layout, key=operator.layout.__getitem__)]
+
+
+def _slots(operator: ph.Physical) -> list[Expr]:
+    """Return the column in each slot."""
+    columns = {slot: Col(UNKNOWN, column_id) for column_id, slot in operator.layout.items()}
+    repeated = (
+        operator.exprs if isinstance(operator, ph.ProjectRows) else [Const(UNKNOWN, None)] * operator.width
+    )
+    return [columns.get(slot, repeated[slot]) for slot in range(operator.width)]
+
+
+def _union_members(operator: ph.SetOperation) -> Iterator[ph.Physical]:
+    for side in operator.inputs():
+        if isinstance(side, ph.SetOperation) and side.op == "UNION" and side.all:
+            yield from _union_members(side)
+        else:
+            yield side
+
+
+def _count_relations(operator: ph.Physical) -> int:
+    if isinstance(operator, ph.ConstantRows):
+        return len(operator.exprs) > 1
+    return (
+        sum(map(_count_relations, operator.inputs())) + isinstance(operator, ph.SharedRows | ph.AppendRows)
+        or 1
+    )
+
+
+_DESCRIBERS: Final[dict[type, Callable[[PlanDescriber, Any, Wanted], Node]]] = {
+    ph.IndexScan: lambda self, scan, _: self._scans.table_scan(scan),
+    ph.FunctionRows: lambda self, scan, _: self._scans.function_scan(scan),
+    ph.VirtualRows: lambda self, scan, _: self._scans.derived(
+        "Seq Scan", "Relation Name", scan.table.name, scan
+    ),
+    ph.LimitRows: lambda self, limit, wanted: Node("Limit", children=[self._input(limit.input, wanted)]),
+    ph.ProjectRows: PlanDescriber._projection,
+    ph.FilterRows: PlanDescriber._filter,
+    ph.ApplyRows: PlanDescriber._subquery,
+    ph.ConstantRows: PlanDescriber._constants,
+    ph.AppendRows: PlanDescriber._hierarchy,
+    ph.SharedRows: PlanDescriber._shared,
+    ph.RecursiveRows: PlanDescriber._recursion,
+    ph.WorkingTable: PlanDescriber._working_table,
+    ph.HashJoin: PlanDescriber._keyed_join,
+    ph.BatchedJoin: PlanDescriber._keyed_join,
+    ph.MergeJoin: PlanDescriber._keyed_join,
+    ph.LoopJoin: PlanDescriber._loop_join,
+    ph.LookupJoin: PlanDescriber._lookup_join,
+    ph.HashAggregate: PlanDescriber._aggregation,
+    ph.WindowRows: PlanDescriber._window,
+    ph.SortRows: PlanDescriber._sort,
+    ph.DistinctRows: PlanDescriber._distinct,
+    ph.ClaimedRows: PlanDescriber._lock_rows,
+    ph.SetOperation: PlanDescriber._set_operation,
+}

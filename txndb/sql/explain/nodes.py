@@ -1,0 +1,70 @@
+"""The tree that EXPLAIN prints. Its nodes have the names and keys of PostgreSQL's plan nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from txndb.sql.plan.physical import ModifyPlan, Physical
+
+Properties = dict[str, Any]
+
+
+class Actual(msgspec.Struct):
+    """What a node did under ANALYZE. Rows and times are sums over all loops, and times include the inputs."""
+
+    loops: int = 0
+    rows: int = 0
+    startup_us: int = 0
+    total_us: int = 0
+    ranges: set[int] = set()
+    """The ranges that the node itself sent requests to."""
+
+
+class Node(msgspec.Struct, eq=False):
+    """One node. It stands for a physical operator, and for the projections and filters that are folded into it."""
+
+    type: str
+    title: str = ""
+    """The headline in the text format, if it says more than the type."""
+    properties: Properties = {}
+    """The contents of the title, as keys of the structured formats."""
+    details: Properties = {}
+    """The lines below the headline. Empty values are not shown."""
+    children: list[Node] = []
+    relationship: str = "Outer"
+    subplan_name: str = ""
+    output: list[str] = []
+    startup_cost: float = 0.0
+    """The costs are in microseconds, as in the physical plan."""
+    cost: float = 0.0
+    rows: float = 0.0
+    width: float = 0.0
+    operator: Physical | ModifyPlan | None = None
+    """The operator that emits the node's rows."""
+    unfiltered: Physical | None = None
+    """The operator whose rows are filtered, if that is a step of its own."""
+    reader: Physical | None = None
+    """The operator that sends the requests of a scan."""
+    actual: Actual | None = None
+
+    def estimated_as(self, operator: Physical) -> Node:
+        """Make this node stand for the rows and costs of an operator."""
+        self.operator, self.rows = operator, operator.rows
+        self.startup_cost, self.cost = operator.startup_cost, operator.cost
+        return self
+
+    def attach(self, child: Node, relationship: str, subplan_name: str = "") -> None:
+        """Add a child. Init plans stand before the inputs, and subplans after them."""
+        child.relationship, child.subplan_name = relationship, subplan_name
+        init_plans = (at for at, one in enumerate(self.children) if one.relationship != "InitPlan")
+        end = len(self.children)
+        self.children.insert(next(init_plans, end) if relationship == "InitPlan" else end, child)
+
+    def walk(self) -> Iterator[Node]:
+        """Yield this node and all below it."""
+        yield self
+        for child in self.children:
+            yield from child.walk()
