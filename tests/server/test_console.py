@@ -65,7 +65,7 @@ def look_at_work(browser, cluster, home):
             shows(browser, f"{holder.info.backend_pid}\tidle in transaction", HOSTILE)
     browser.get(home + "statements")
     press(browser, *[Keys.TAB] * 9, Keys.ENTER)
-    shows(browser, "(rows=")
+    shows(browser, "Scan")
     browser.execute_script("return refresh()")
     assert browser.execute_script("return document.activeElement.parentElement.open")
     for page, text in (
