@@ -18,6 +18,8 @@ from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.pages import PageCache, PageLru
 from txndb.storage import mvcc
 
+KINDS = ("int", "decimal")
+
 
 def _joined() -> tuple[mvcc.Take, Callable[[], bytes]]:
     pages: list[bytes] = []
@@ -78,9 +80,11 @@ def test_decoded_columns_stay_only_while_there_is_room() -> None:
     pages, lru = PageCache(), PageLru(3000)
     page = pages.keep(b"a", b"b", Timestamp(1), join_rows([pack_row((n, f"{n}.0")) for n in range(40)]), lru)
     assert page is not None
-    column_reader([ColumnSpec(0, "int", None)])(page.rows, page.decoded)
+    column_reader([ColumnSpec(0, "int", None)], KINDS)(page.rows, page.decoded)
     lru.use(page)
     assert page.decoded.columns and lru.bytes == page.size > 2000
-    assert column_reader([ColumnSpec(1, "decimal", None)])(page.rows, page.decoded) == [tuple(range(40))]
+    assert column_reader([ColumnSpec(1, "decimal", None)], KINDS)(page.rows, page.decoded) == [
+        tuple(range(40))
+    ]
     lru.use(page)
     assert not page.decoded.columns and lru.bytes == page.size < 1000

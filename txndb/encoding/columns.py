@@ -42,14 +42,15 @@ class DecodedColumns:
 ColumnReader = Callable[[bytes, DecodedColumns], list[tuple[Any, ...]]]
 
 
-def column_reader(specs: Sequence[ColumnSpec]) -> ColumnReader:
-    """Return a function that gives these columns of a page, and decodes them unless that was done before."""
+def column_reader(specs: Sequence[ColumnSpec], kinds: Sequence[str]) -> ColumnReader:
+    """Return a function that gives these columns of a page of rows of `kinds`. It decodes each only once."""
     names = list(map(repr, specs))  # this tells 1.0 from 1.00
     width = max([spec.slot + 1 for spec in specs], default=0)
     defaults: list[Any] = [None] * width
     for spec in specs:
         defaults[spec.slot] = str(spec.missing) if type(spec.missing) is Decimal else spec.missing
-    parts = part_decoder(["str"] * width, defaults, {spec.slot for spec in specs})
+    stored = ["str" if kind == "decimal" else kind for kind in kinds]
+    parts = part_decoder(stored, defaults, {spec.slot for spec in specs})
 
     def read(page: bytes, decoded: DecodedColumns) -> list[tuple[Any, ...]]:
         known = decoded.columns

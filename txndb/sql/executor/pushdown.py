@@ -172,7 +172,7 @@ class _Source:
         """Return the source of a list of columns."""
         kinds = ["str" if as_stored and kind == "decimal" else kind for kind in self.kinds]
         specs = [ColumnSpec(slot, kinds[slot], self._missing[slot]) for slot in slots]
-        return f"{self.gen.bind(column_reader(specs))}(page, decoded)"
+        return f"{self.gen.bind(column_reader(specs, self.kinds))}(page, decoded)"
 
     def loop(self) -> str:
         """Return the head of a loop over the rows, which sets the variables that the source so far reads."""

@@ -123,10 +123,14 @@ def date_trunc_in_zone(field: str, stamp_us: int, zone_name: str) -> int:
 def _trunc_in_zone(field: str, stamp_us: int, zone: Zone) -> int:
     """A unit below a day keeps the instant's own offset: an hour that occurs twice begins twice."""
     local = calendar.to_zone(stamp_us, zone)
-    cut = date_trunc(field, local, _STAMPTZ)
-    if _FIXED_STEPS.get(_unit(field), DAY_US) < DAY_US:
-        return stamp_us - (local - cut)
-    return calendar.from_zone(cut, zone)
+    if _FIXED_STEPS.get(_unit(field), DAY_US) < DAY_US or calendar.is_infinite(local):
+        return stamp_us - (local - date_trunc(field, local, _STAMPTZ))
+    return _trunc_day_in_zone(field, local // DAY_US, zone)
+
+
+@lru_cache(maxsize=4096)
+def _trunc_day_in_zone(field: str, days: int, zone: Zone) -> int:
+    return calendar.from_zone(date_trunc(field, days * DAY_US, _STAMPTZ), zone)
 
 
 def date_trunc_interval(field: str, span: Interval) -> Interval:
