@@ -71,6 +71,16 @@ class PlanContext:
         real, seed = self.tables[table.id][1], self.settings.false_statistics
         return falsified(table, real, seed) if seed else real
 
+    @property
+    def is_draft(self) -> bool:
+        """Whether this plan will never run, because each execution is going to get a custom plan."""
+        values = self.estimator.values
+        return (
+            values.params is None
+            and bool(values.probes)
+            and self.settings.plan_cache_mode != "force_generic_plan"
+        )
+
     def penalty(self, method: str) -> float:
         """Return the extra cost of a method, which is huge if its `enable_*` setting is off."""
         return costs.DISABLED if method in self.settings.disabled_methods else 0.0

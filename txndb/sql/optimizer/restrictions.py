@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
+from txndb.sql.optimizer.time_bounds import TIME_OIDS, time_bound
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -79,13 +80,9 @@ class RestrictionFinder:
     def _of(self, condition: Expr) -> Iterator[Restriction]:
         match condition:
             case Call(operator=True, args=(left, right)) if condition.name in COMMUTED:
-                for side, name, value in (
-                    (left, condition.name, right),
-                    (right, COMMUTED[condition.name], left),
-                ):
-                    if column := self._compared(side, (value,)):
-                        yield Restriction(column, _BOUNDS[name], (value,), condition, inclusive="=" in name)
-                        break
+                yield from self._comparison(left, condition.name, right, condition) or self._comparison(
+                    right, COMMUTED[condition.name], left, condition
+                )
             case Call(name="~~" | "^@" | "starts_with", args=(side, value)) if side.type.oid in TEXT_OIDS:
                 if (column := self._compared(side, (value,))) and not isinstance(condition.fn, RoutineCall):
                     yield from _prefix_range(column, value, condition)
@@ -106,6 +103,22 @@ class RestrictionFinder:
                 yield from self._row_comparison(condition)
             case _:
                 yield from self._boolean(condition)
+
+    def _comparison(self, side: Expr, operator: str, value: Expr, source: Expr) -> list[Restriction]:
+        kind, column = _BOUNDS[operator], self.column(side)
+        if column is None or not self._is_value(value):
+            return []
+        if sorts_alike(column.type, value.type):
+            return [Restriction(column, kind, (value,), source, inclusive="=" in operator)]
+        if not {column.type.oid, value.type.oid} <= TIME_OIDS:
+            return []
+        ends: tuple[Kind, ...] = ("low", "high") if kind == "equal" else (kind,)
+        return [
+            Restriction(
+                column, end, (time_bound(value, column.type, is_low=end == "low"),), source, exact=False
+            )
+            for end in ends
+        ]
 
     def _boolean(self, condition: Expr) -> Iterator[Restriction]:
         tested, value = condition, True

@@ -8,7 +8,7 @@ from math import prod
 from typing import Any, Final
 
 from txndb.sql.catalog.statistics import TableStatistics
-from txndb.sql.optimizer.conditions import strip_widening
+from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.optimizer.distribution import NULL_FRACTION_DEFAULT, Distribution
 from txndb.sql.optimizer.properties import by_position, unique_keys
 from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder, is_open
@@ -125,7 +125,11 @@ class Estimator:
         values: any other may stand above a security barrier."""
         parts = conjuncts(*conditions)
         found = (finder or RestrictionFinder({i for part in parts for i in columns_of(part)})).all(parts)
-        exact = [one for one in found if one.exact]
+        exact = [
+            one
+            for one in found
+            if one.exact or (isinstance(one.source, Call) and one.source.name in COMMUTED)
+        ]
         covered = {id(one.source) for one in exact}
         share = self.of_restrictions(exact)
         for part in parts:

@@ -19,7 +19,7 @@ from txndb.sql.types import EvalContext
 Evaluate = Callable[[Sequence[Any], EvalContext], Any]
 
 _CHEAP_FUNCTIONS: Final = frozenset(
-    {"lower", "upper", "date_trunc", "like_escape", "like_prefix", "prefix_end"}
+    {"lower", "upper", "date_trunc", "like_escape", "like_prefix", "prefix_end", "earliest", "latest"}
 )
 
 
@@ -51,7 +51,9 @@ def all_evaluators(exprs: Sequence[Expr]) -> list[Evaluate] | None:
 
 def is_cheap(expr: Call) -> bool:
     """Whether the planner may call the function to make an estimate."""
-    if expr.volatility == "v" or expr.needs == "session" or isinstance(expr.fn, RoutineCall):
+    if expr.volatility == "v" or isinstance(expr.fn, RoutineCall):
+        return False
+    if expr.needs == "session" and expr.type.category != "D":  # times need only the session's zone
         return False
     return expr.cast or expr.operator or not expr.args or expr.name in _CHEAP_FUNCTIONS
 
@@ -89,7 +91,7 @@ class Values:
     """The parameters of one planning, which are None for a generic plan."""
 
     def __init__(self, params: Sequence[Any] | None, env: EvalContext) -> None:
-        self._params = params
+        self.params = params
         self._env = env
         self.probes: list[Probe] = []
 
@@ -103,6 +105,6 @@ class Values:
         probe = Probe(inputs, of, default, scale)
         if any(isinstance(node, Param) for expr in exprs for node in walk(expr)):
             self.probes.append(probe)
-            if self._params is None:
+            if self.params is None:
                 return default
-        return probe.value(self._params or (), self._env)
+        return probe.value(self.params or (), self._env)

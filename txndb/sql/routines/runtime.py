@@ -7,6 +7,8 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
+from msgspec.structs import replace
+
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall
@@ -93,6 +95,7 @@ class Routines:
         count = len(query.param_types)
         if query.inputs is None or not query.inputs.unchanged_in(x.catalog):
             context = PlanContext(session_of(x.env).info, x.env, locking=x.view is x.txn)
+            context.settings = replace(context.settings, plan_cache_mode="force_generic_plan")
             context.outer_count = len(params) - count
             plan = PhysicalPlanner(context).plan(rewrite(query.plan, context.settings.disabled_rules))
             recording = x.catalog.recording(set())

@@ -100,6 +100,7 @@ class JoinGraph:
         self.predicates = [self._predicate(*written) for written in self._without_equivalences()]
         self._key_corrections = list(self._composite_keys())
         self._rows = {0: 1.0}
+        self._row_bytes: dict[int, float] = {}
 
     # --- building the graph
 
@@ -239,7 +240,9 @@ class JoinGraph:
 
     def row_bytes(self, mask: int) -> float:
         """Return the estimated size of a row of a set of relations."""
-        return sum(self.relations[bit].row_bytes for bit in bits(mask))
+        if mask not in self._row_bytes:
+            self._row_bytes[mask] = sum(self.relations[bit].row_bytes for bit in bits(mask))
+        return self._row_bytes[mask]
 
     def _unclamped(self, mask: int) -> float:
         if mask not in self._rows:

@@ -124,7 +124,7 @@ class JoinSearch:
     def _exhaustive_pairs(self) -> list[tuple[int, int]]:
         """Return all pairs, with the parts of each set before it, or nothing if there are too many."""
         graph = self._graph
-        if len(graph.relations) > EXHAUSTIVE_RELATIONS:
+        if len(graph.relations) > EXHAUSTIVE_RELATIONS or self._context.is_draft:
             return []
         around = {bit: self._touch(bit) for bit in graph.relations}
         pairs: list[tuple[int, int]] = []
@@ -150,7 +150,7 @@ class JoinSearch:
     def _greedy_pairs(self) -> list[tuple[int, int]]:
         graph = self._graph
         starts = sorted((bit for bit in graph.relations if not bit & graph.special), key=graph.rows)
-        count = max(1, GREEDY_STEPS // len(graph.relations))
+        count = 1 if self._context.is_draft else max(1, GREEDY_STEPS // len(graph.relations))
         pairs = {pair: None for start in starts[:count] for pair in self._sequence(start)}
         return sorted(pairs, key=lambda pair: (pair[0] | pair[1]).bit_count())
 

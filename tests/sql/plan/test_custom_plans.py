@@ -1,0 +1,142 @@
+"""The plan cache keeps one plan where values do not matter, and otherwise one for each class of values."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.sql.harness import Database, error_of, rows, run_async
+from txndb.sql.executor.executable import VARIANTS_MAX
+from txndb.sql.optimizer.custom_plans import PlanChoices
+from txndb.sql.plan.physical import IndexScan
+
+SET_UP = (
+    "CREATE TABLE t (id int PRIMARY KEY, status text, k int, note text)",
+    "CREATE INDEX t_status ON t (status)",
+    "CREATE INDEX t_k ON t (k)",
+    "INSERT INTO t SELECT g, CASE WHEN g % 1000 = 0 THEN 'rare' || g ELSE 'done' END, g"
+    " FROM generate_series(1, 3000) g",
+    "ANALYZE t",
+)
+
+
+def _indexes(node):
+    own = [node.index.name] if isinstance(node, IndexScan) else []
+    return own + [name for below in node.inputs() for name in _indexes(below)]
+
+
+@pytest.fixture
+def planned(monkeypatch):
+    """The indexes that the custom plans read, in the order in which those were made."""
+    names = []
+    custom = PlanChoices.custom
+
+    def recording(*args):
+        plan = custom(*args)
+        names.extend(_indexes(plan.root))
+        return plan
+
+    monkeypatch.setattr(PlanChoices, "custom", recording)
+    return names
+
+
+def run(*statements):
+    """Run statements, each a text or a text with its parameters, and return the rows of the last."""
+
+    async def work():
+        session = await Database().session()
+        for one in (*SET_UP, *statements):
+            found = await rows(session, *((one,) if isinstance(one, str) else one))
+        return found
+
+    return run_async(work())
+
+
+@pytest.mark.parametrize("form", ["literal", "parameter", "function"])
+def test_a_rare_and_a_common_value_get_their_own_plans_once(planned, form):
+    query = "SELECT count(note) FROM t WHERE status = $1"
+    values = ["rare1000", "done", "rare2000", "done", "absent"]
+    calls = {
+        "literal": [query.replace("$1", f"'{value}'") for value in values],
+        "parameter": [(query, value) for value in values],
+        "function": [f"SELECT f('{value}')" for value in values],
+    }
+    run(
+        f"CREATE FUNCTION f(text) RETURNS bigint LANGUAGE plpgsql AS $$BEGIN RETURN ({query}); END$$",
+        *calls[form],
+    )
+    assert planned == ["t_status", "t_pkey"]
+
+
+def test_values_that_do_not_matter_share_the_generic_plan(planned):
+    run(
+        *(
+            f"SELECT note FROM t WHERE {column} = {value}"
+            for column in ("id", "k")
+            for value in (1, 500, 9999)
+        )
+    )
+    assert planned == []
+
+
+def test_a_range_is_planned_by_its_width(planned):
+    run(
+        *(
+            f"SELECT count(note) FROM t WHERE k BETWEEN {low} AND {high}"
+            for low, high in ((1, 3), (9, 2900), (70, 74))
+        )
+    )
+    assert planned == ["t_k", "t_pkey"]
+
+
+def test_new_statistics_replace_the_plans(planned):
+    query = "SELECT count(note) FROM t WHERE status = 'rare1000'"
+    run(query, "UPDATE t SET status = 'rare1000'", "ANALYZE t", query, query)
+    assert planned[0] == "t_status"
+    assert planned[-1] == "t_pkey"
+
+
+def test_plan_cache_mode(planned):
+    queries = ["SELECT count(note) FROM t WHERE status = 'done'"] * 3
+    run("SET plan_cache_mode = force_generic_plan", *queries)
+    assert planned == []
+    run("SET plan_cache_mode = force_custom_plan", *queries)
+    assert len(planned) == 3
+
+
+def test_a_statement_has_a_bounded_number_of_plans(planned):
+    ends = (5, 30, 100, 500, 2000)
+    assert run(*(f"SELECT count(*) FROM t WHERE id <= {a} AND k <= {b}" for a in ends for b in ends)) == [
+        (2000,)
+    ]
+    assert len(planned) == VARIANTS_MAX
+
+
+def test_an_estimate_does_not_raise_the_error_of_a_value():
+    assert run("SELECT count(*) FROM t WHERE id < 0 AND status = 'x' AND (k = 1 OR k > 1 / 0) AND false") == [
+        (0,)
+    ]
+
+
+def test_an_unknown_rule_is_refused():
+    async def work():
+        return await error_of(await Database().session(), "SET txndb.disabled_rules = 'semi_joins, nonsense'")
+
+    assert run_async(work()).code == "22023"
+
+
+def test_planning_a_large_join_lets_other_tasks_run():
+    async def work():
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (id int PRIMARY KEY, k int)")
+        joins = " ".join(f"JOIN t t{n} ON t{n}.id = t{n - 1}.k" for n in range(1, 17))
+        task, turns = asyncio.create_task(rows(session, f"SELECT count(*) FROM t t0 {joins}")), 0
+        while not task.done():
+            turns += 1
+            await asyncio.sleep(0)
+        return task.result(), turns
+
+    found, turns = run_async(work())
+    assert found == [(0,)]
+    assert turns > 5
