@@ -58,6 +58,8 @@ class AccessPaths:
             if index.finds_by_key and is_implied(scan, index, self._filters)
         ]
         self._matches = list(self._all_matches(self._restrictions))
+        if self._matches[0].used and context.penalty("indexscan"):
+            self._matches.append(IndexMatch(scan.table.primary, Bounds(), [], 1.0))
 
     def best(self, wanted: Wanted = ALL_ROWS) -> IndexScan:
         """Return the cheapest path that provides some of the wanted order or, if there is none, the cheapest of all."""
@@ -149,6 +151,7 @@ class AccessPaths:
         ordering, reverse = self._order(match, wanted.order)
         entries, cost = self._entries(match)
         cost += entries * (costs.of_exprs(filters) + (0.0 if covering else costs.FETCH))
+        cost += entries * costs.SINGLE_ENTRY if reverse or (covering and self._scan.lock) else 0.0
         startup = costs.REQUEST * (1 if covering else 2)
         if is_primary and not match.used and not (ordering and penalty("seqscan")):
             startup += penalty("seqscan")

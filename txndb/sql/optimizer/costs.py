@@ -12,13 +12,15 @@ from txndb.sql.plan.expr import Call, Expr, Quantified, walk
 
 REQUEST: Final = 150.0
 """A round trip to a range. This lies between the cost of a local and of a remote one."""
-SPAN: Final = 15.0
+SPAN: Final = 18.0
 """Each span of a request."""
-KEY: Final = 7.0
+KEY: Final = 9.0
 """Each key of a get."""
-ENTRY: Final = 0.7
+ENTRY: Final = 0.4
 """Stepping over a row or an index entry in a scan."""
-BYTE: Final = 0.004
+BYTE: Final = 0.003
+SINGLE_ENTRY: Final = 4.0
+"""The extra cost of an entry in a backward or locking scan, which gets no whole pages."""
 FETCH: Final = 10.0
 """Fetching the row of an index entry."""
 BATCH_ROWS: Final = 1000.0
@@ -28,13 +30,13 @@ ROW: Final = 0.3
 """Making a row, in a scan, a projection or a join."""
 OPERATOR: Final = 0.05
 ROUTINE: Final = 20.0
-HASH_BUILD: Final = 0.4
-HASH_PROBE: Final = 0.15
-MERGE: Final = 0.4
+HASH_BUILD: Final = 0.6
+HASH_PROBE: Final = 0.2
+MERGE: Final = 0.6
 COMPARISON: Final = 0.05
-GROUP: Final = 0.3
+GROUP: Final = 0.25
 SUBPLAN: Final = 20.0
-"""Starting a subplan for an outer row."""
+"""Starting a subplan for an outer row, or a sort."""
 SPILL: Final = 4.0
 """Writing a row to a scratch file, and reading it again."""
 MEMORY_BYTES: Final = 64e6
@@ -70,7 +72,7 @@ def of_exprs(exprs: Iterable[Expr]) -> float:
 def of_sort(rows: float, kept: float) -> float:
     """Return the cost of sorting rows, of which only the first `kept` are wanted."""
     kept = min(rows, kept)
-    return rows * (ROW + COMPARISON * log2(kept + 1)) + of_spilling(kept)
+    return SUBPLAN + rows * (ROW + COMPARISON * log2(kept + 1)) + of_spilling(kept)
 
 
 def of_spilling(rows: float, row_bytes: float = 0.0) -> float:

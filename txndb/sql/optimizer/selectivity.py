@@ -228,7 +228,7 @@ class Estimator:
             }
             return self.values.estimate(bounds, partial(found.between, **inclusive), default, found.rows)
         if (
-            high is not None and not high.exact and isinstance(high.source, Call)
+            high is not None and not high.exact and high.column.type.kind == "str"
         ):  # a pattern may have no prefix
             return self.values.estimate(
                 bounds[1:], lambda end: present if end is OPEN_BOUND else MATCH, MATCH, found.rows
