@@ -238,7 +238,11 @@ class Builder:
 
     def _aggregate(self, node: ph.HashAggregate) -> ops.Operator:
         whole, scan = self._hash_aggregate(node, self.build(node.input)), node.input
-        if isinstance(scan, ph.IndexScan) and can_aggregate_partially(node.keys, node.aggregates):
+        if (
+            isinstance(scan, ph.IndexScan)
+            and not scan.stops_early
+            and can_aggregate_partially(node.keys, node.aggregates)
+        ):
             scans = ScanBuilder(table_codec(self.catalog, scan.table), scan, self.param_count)
             if (pushed := scans.grouped(Groups(node.keys, node.aggregates))) is not None:
                 specs = [(a.spec, state_reader(a)) for a in node.aggregates]
