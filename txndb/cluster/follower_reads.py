@@ -17,6 +17,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.stale import readable_ts
 from txndb.txn.routing import raise_refused
+from txndb.txn.tracing import RANGES_READ
 from txndb.versions import Since
 
 PAST_US: Final = 2_000_000
@@ -53,6 +54,8 @@ class FollowerReads:
                 answer, _ = await node.sender.client.call(near, here.range_id, request, deadline_us)
         if isinstance(answer, api.Values | api.Rows | api.Refused):
             self.served_count += 1
+            if (ranges := RANGES_READ.get()) is not None:
+                ranges.add(here.range_id)
             return raise_refused(answer)
         return await node.sender.send(key, request, deadline_us)
 

@@ -37,6 +37,7 @@ from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.limits import STATEMENT_TIMEOUT_US
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.txn.tracing import RANGES_READ
 
 RETRY_MIN_US = 5_000
 RETRY_MAX_US = 200_000
@@ -240,6 +241,8 @@ class Sender:
                 continue
             if type(response) not in _CORRECTIONS:
                 route.misses = 0
+                if (ranges := RANGES_READ.get()) is not None and isinstance(request, _READS):
+                    ranges.add(route.descriptor.range_id)
                 return response
             if sending is not None and isinstance(response, api.NotLeaseholder) and response.unknown:
                 sending.ambiguous = True
@@ -335,6 +338,7 @@ class Sender:
         await asyncio.sleep(RETRY_MAX_US / 1e6)
 
 
+_READS = (api.SnapshotGet, api.SnapshotScan, api.Get, api.Scan)
 _CORRECTIONS = frozenset({api.NotLeaseholder, api.Moved, api.Refused})
 
 _decode_descriptor = msgspec.msgpack.Decoder(RangeDescriptor)

@@ -10,6 +10,8 @@ import msgspec
 
 TRACED: Final = ContextVar("traced", default=0)
 """The number of the traced statement that a task works for, or 0."""
+RANGES_READ: Final[ContextVar[set[int] | None]] = ContextVar("ranges read", default=None)
+"""Under EXPLAIN ANALYZE, this collects the ranges that answer the requests of the running operator."""
 STATEMENT, CALL, WORK, SYNC = "statement", "call", "work", "sync"
 LOG_ROUND: Final = "log round"
 

@@ -3,29 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
-from txndb.errors import sql_error
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc
-from txndb.sql.catalog.parameters import boolean
+from txndb.sql.catalog.parameters import SETTINGS, boolean
+from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.commands.options import check_options
+from txndb.sql.commands.prepare import bind_arguments
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.explain.describe import PlanDescriber
-from txndb.sql.explain.formats import Style, format_document, milliseconds, plan_lines, plan_properties
+from txndb.sql.explain.formats import Report, Style, format_report, milliseconds
+from txndb.sql.explain.instrumentation import Instrumentation
 from txndb.sql.explain.nodes import Node
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
+from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.runner import inner_source
 from txndb.sql.session.session import Session
+from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.session.statement_stats import TEXT_CHARS
 from txndb.txn.tracing import STATEMENT, TRACED, Span, StatementTrace
 
@@ -77,13 +84,22 @@ class _Explainer:
     async def run(self, found: Executable, x: ExecContext) -> None:
         chosen = await found.for_execution(x)
         self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
-        if self.executes:
-            began_us = self._now_us()
-            await chosen.run(x)
-            self.times_us["Execution Time"] = max(0, self._now_us() - began_us)
+        if not self.executes:
+            self.tree = await self._described(chosen.plan, x)
+            return
+        measured = await interruptible(
+            partial(Instrumentation, x.catalog.tracking(None), chosen.plan, self._now_us)
+        )
+        # Describe first, so that nothing can fail after the statement has had its effects.
+        self.tree, began_us = await self._described(measured.plan, x), self._now_us()
+        await measured.run(x)
+        self.times_us["Execution Time"] = max(0, self._now_us() - began_us)
+        measured.annotate(self.tree)
+
+    async def _described(self, plan: Plan, x: ExecContext) -> Node:
         schema_of = partial(_schema_name, x.catalog) if self._options.style.verbose else None
-        describer = PlanDescriber(chosen.plan, x.env, None if self._is_generic else x.params, schema_of)
-        self.tree = await interruptible(partial(describer.tree))
+        describer = PlanDescriber(plan, x.env, None if self._is_generic else x.params, schema_of)
+        return await interruptible(partial(describer.tree))
 
 
 def _schema_name(catalog: Catalog, table: TableDesc) -> str:
@@ -97,22 +113,42 @@ async def explain_statement(
     if options.trace:  # a trace shows the activity of other sessions
         async with session.context.looking(block) as catalog:
             session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
-    inner = inner_source(node, source)
+    inner, values = await _explained(session, node, source, params, block)
     inner.explainer = explainer = _Explainer(session, options)
-    work = partial(session.run_inner, inner, params, block)
+    settings = _changed_settings(session) if options.settings else None
+    work = partial(session.run_inner, inner, values, block)
     trace: list[str] = []
     if options.trace:
         trace = (await _traced(session, source.text, work)).lines()
     else:
         await work()
     times = {name: milliseconds(us) for name, us in explainer.times_us.items() if options.summary}
-    if options.format == "text":
-        lines = [*plan_lines(explainer.tree, options.style)]
-        lines += [*(f"{name}: {time} ms" for name, time in times.items()), *trace]
-    else:
-        query = {"Plan": plan_properties(explainer.tree, options.style), **times}
-        lines = [format_document(query | ({"Trace": "\n".join(trace)} if trace else {}), options.format)]
+    report = Report(explainer.tree, settings, times, trace)
+    lines = format_report(report, options.format, options.style)
     return Result("EXPLAIN", explain_columns(node), [(line,) for line in lines])
+
+
+async def _explained(
+    session: Session, node: ast.Explain, source: Source, params: Sequence[Any], block: Block | None
+) -> tuple[Source, Sequence[Any]]:
+    """Return the query or DML statement to explain, and the values of its parameters."""
+    if isinstance(node.statement, ast.CreateTableAs) and node.analyze:
+        raise FeatureNotSupportedError(
+            "EXPLAIN ANALYZE of CREATE TABLE AS is not supported", hint="Explain its query alone."
+        )
+    if not isinstance(node.statement, ast.Execute):
+        return inner_source(node, source), params
+    prepared, values = await bind_arguments(session, node.statement, block)
+    if not isinstance(prepared.node, PLANNED):
+        raise FeatureNotSupportedError("utility statements have no plan")
+    return replace(prepared), values
+
+
+def _changed_settings(session: Session) -> dict[str, str]:
+    """Return the settings that affect planning, and differ from their built-in defaults."""
+    settings, read = session.context.settings, {"search_path": session.context.settings.get("search_path")}
+    planner_settings(lambda name: read.setdefault(name, settings.get(name)))
+    return {name: settings.show(name) for name in sorted(read) if read[name] != SETTINGS[name].default}
 
 
 async def _traced(session: Session, text: str, work: Callable[[], Awaitable[Result]]) -> StatementTrace:

@@ -56,6 +56,13 @@ def _with_parameters(text: str, node: ast.Statement | None, types: tuple[SqlType
 async def execute(
     session: Session, node: ast.Execute, source: Source, params: Any, block: Block | None
 ) -> Result:
+    return await session.run_inner(*await bind_arguments(session, node, block), block)
+
+
+async def bind_arguments(
+    session: Session, node: ast.Execute, block: Block | None
+) -> tuple[Source, Sequence[Any]]:
+    """Return the statement that an EXECUTE names, and the values of its parameters."""
     found = session.prepared.find(node.name)
     if found is None:
         raise sql_error("26000", f'prepared statement "{node.name}" does not exist')
@@ -70,7 +77,7 @@ async def execute(
         values = session.context.constants(node.args if found.param_types else (), found.param_types)
     if found.constrained:
         await _test_domains(session, found, values, block)
-    return await session.run_inner(found.source, values, block)
+    return found.source, values
 
 
 async def _test_domains(

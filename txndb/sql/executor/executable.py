@@ -56,7 +56,13 @@ class Executable:
     inputs: CacheInputs
     """The planner sets this. The plan is valid in every catalog in which these are unchanged."""
 
-    def __init__(self, catalog: Catalog, plan: Plan, uses: frozenset[LookupKey] = frozenset()) -> None:
+    def __init__(
+        self,
+        catalog: Catalog,
+        plan: Plan,
+        uses: frozenset[LookupKey] = frozenset(),
+        builder: Builder | None = None,
+    ) -> None:
         self.plan = plan
         self.uses = uses
         """The catalog look-ups that planning made."""
@@ -74,7 +80,7 @@ class Executable:
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may return too many rows to hold in memory."""
         self._variants = PlanVariants(self, plan.choices) if isinstance(plan.choices, PlanChoices) else None
-        builder = Builder(catalog, len(plan.param_types))
+        builder = builder or Builder(catalog, len(plan.param_types))
         builder.effects = Effects(plan)
         steps_before = steps_taken()
         root = plan.root

@@ -287,7 +287,6 @@ class PlanDescriber:
         own = {i: slots[slot - first_slot] for i, slot in operator.layout.items() if slot >= first_slot}
         read = (own[i] for expr in wanted for i in columns_of(expr) if i in own)
         inner = self._input(scan, read, operator.conditions)
-        inner.reader = operator
         self._printer.define(own.items())
         return _join_node(
             "Nested Loop", operator.kind, left, inner, {"Join Filter": self._condition(operator.conditions)}

@@ -23,6 +23,33 @@ class Style(NamedTuple):
     timing: bool = True
 
 
+class Report(NamedTuple):
+    """The whole result of EXPLAIN. `settings` is None unless they were asked for."""
+
+    plan: Node
+    settings: dict[str, str] | None
+    times: dict[str, Decimal]
+    trace: list[str]
+
+
+def format_report(report: Report, form: str, style: Style) -> list[str]:
+    """Return the rows of the result: the lines of the text format, or one document."""
+    if form == "text":
+        lines = list(plan_lines(report.plan, style))
+        if report.settings:
+            lines.append(
+                "Settings: " + ", ".join(f"{name} = '{value}'" for name, value in report.settings.items())
+            )
+        return [*lines, *(f"{name}: {time} ms" for name, time in report.times.items()), *report.trace]
+    query = {
+        "Plan": _properties(report.plan, style),
+        "Settings": report.settings,
+        **report.times,
+        "Trace": "\n".join(report.trace) or None,
+    }
+    return [_document({name: value for name, value in query.items() if value is not None}, form)]
+
+
 def milliseconds(microseconds: float) -> Decimal:
     """Return a time as EXPLAIN prints it."""
     return Decimal(f"{microseconds / 1000:.3f}")
@@ -86,7 +113,7 @@ def _headline(node: Node, style: Style) -> str:
 # --- structured formats
 
 
-def plan_properties(node: Node, style: Style, *, is_root: bool = True) -> Properties:
+def _properties(node: Node, style: Style, *, is_root: bool = True) -> Properties:
     """Return a plan as nested dictionaries."""
     leading = {name: node.properties[name] for name in _LEADING_KEYS if name in node.properties}
     made: Properties = {"Node Type": node.type, **leading}
@@ -101,15 +128,14 @@ def plan_properties(node: Node, style: Style, *, is_root: bool = True) -> Proper
         made |= _actuals(node.actual, style)
     made |= _details(node, style)
     if node.children:
-        made["Plans"] = [plan_properties(child, style, is_root=False) for child in node.children]
+        made["Plans"] = [_properties(child, style, is_root=False) for child in node.children]
     return made
 
 
 _LEADING_KEYS: Final[tuple[str, ...]] = ("Strategy", "Partial Mode", "Operation")
 
 
-def format_document(query: Properties, form: str) -> str:
-    """Print the result of EXPLAIN as one JSON, YAML or XML document."""
+def _document(query: Properties, form: str) -> str:
     if form == "json":
         return _json([query], "\n")
     if form == "yaml":

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
-from txndb.sql.plan.physical import ModifyPlan, Physical
+from txndb.sql.plan.physical import Physical
 
 Properties = dict[str, Any]
 
@@ -20,7 +19,7 @@ class Actual(msgspec.Struct):
     startup_us: int = 0
     total_us: int = 0
     ranges: set[int] = set()
-    """The ranges that the node itself sent requests to."""
+    """The ranges that the node itself has read from."""
 
 
 class Node(msgspec.Struct, eq=False):
@@ -42,12 +41,12 @@ class Node(msgspec.Struct, eq=False):
     cost: float = 0.0
     rows: float = 0.0
     width: float = 0.0
-    operator: Physical | ModifyPlan | None = None
-    """The operator that emits the node's rows."""
+    operator: object = None
+    """The part of the plan that emits the node's rows, or None if the node only combines its children."""
     unfiltered: Physical | None = None
     """The operator whose rows are filtered, if that is a step of its own."""
-    reader: Physical | None = None
-    """The operator that sends the requests of a scan."""
+    scan: object = None
+    """The part of the plan that reads from ranges."""
     actual: Actual | None = None
 
     def estimated_as(self, operator: Physical) -> Node:
@@ -62,9 +61,3 @@ class Node(msgspec.Struct, eq=False):
         init_plans = (at for at, one in enumerate(self.children) if one.relationship != "InitPlan")
         end = len(self.children)
         self.children.insert(next(init_plans, end) if relationship == "InitPlan" else end, child)
-
-    def walk(self) -> Iterator[Node]:
-        """Yield this node and all below it."""
-        yield self
-        for child in self.children:
-            yield from child.walk()

@@ -108,9 +108,9 @@ class ScanDescriber:
         positions = {col.id: column.position for col, column in zip(scan.columns, table.columns, strict=True)}
         self.name_columns(table, alias, positions)
         is_primary = scan.index.id == table.primary.id
-        if scan.search is not None or scan.combination is not None:
+        if source := scan.search or scan.combination:
             node = self.on_table("Bitmap Heap Scan", table, alias)
-            node.attach(self._bitmap(scan, scan.search or scan.combination), "Outer")
+            node.attach(self._bitmap(scan, source, scan.startup_cost), "Outer")
         elif is_primary and scan.bounds == ph.Bounds() and not scan.for_order:
             node = self.on_table("Seq Scan", table, alias)
         else:
@@ -127,7 +127,7 @@ class ScanDescriber:
         node.details["Scan Limit"] = " + ".join(self._printer.texts(scan.limit))
         if scan.lock:
             node.details["Lock"] = "exclusive" if scan.lock >= Lock.EXCLUSIVE else "shared"
-        node.reader = scan
+        node.scan = scan
         return node.estimated_as(scan)
 
     def _key(self, scan: ph.IndexScan, index: IndexDesc) -> list[str]:
@@ -171,12 +171,10 @@ class ScanDescriber:
     def _bitmap(
         self,
         scan: ph.IndexScan,
-        source: ph.InvertedSearch | ph.IndexRange | ph.IndexCombination | None,
-        cost: float | None = None,
+        source: ph.InvertedSearch | ph.IndexRange | ph.IndexCombination,
+        cost: float,
     ) -> Node:
         """Describe the search for primary keys. The scan's startup cost is divided evenly among the members."""
-        assert source is not None
-        cost = scan.startup_cost if cost is None else cost
         if isinstance(source, ph.IndexCombination):
             node = Node(f"Bitmap{source.operator.title()}", startup_cost=cost, cost=cost, rows=source.rows)
             for member in source.members:
@@ -186,6 +184,7 @@ class ScanDescriber:
         node = Node(
             "Bitmap Index Scan", f"Bitmap Index Scan on {quote_ident(name)}", {"Index Name": name}, cost=cost
         )
+        node.operator = node.scan = source
         if isinstance(source, ph.IndexRange):
             node.rows, node.details = source.rows, self._bounds(scan, source.index, source.bounds)
         else:

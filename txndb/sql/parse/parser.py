@@ -129,6 +129,8 @@ def _with_aggregate_arguments(tokens: list[Token]) -> list[Token]:
 
 def _rewrite_select_into(tree: ast.Statement) -> ast.Statement:
     """Rewrite SELECT … INTO as CREATE TABLE … AS."""
+    if isinstance(tree, ast.Explain):
+        return msgspec.structs.replace(tree, statement=_rewrite_select_into(tree.statement))
     if not isinstance(tree, ast.Query) or not isinstance(tree.body, ast.Select) or tree.body.into is None:
         return tree
     into = tree.body.into

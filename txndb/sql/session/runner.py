@@ -279,7 +279,7 @@ class QueryRunner:
 def inner_source(node: ast.DeclareCursor | ast.Explain, source: Source) -> Source:
     """Return the statement within a DECLARE or an EXPLAIN as a source of its own."""
     statement = node.statement if isinstance(node, ast.Explain) else node.query
-    if isinstance(statement, ast.DeclareCursor):
+    if isinstance(statement, ast.DeclareCursor | ast.CreateTableAs):
         statement = statement.query
     inner = Source(f"INNER {source.text}", node=statement, offset=source.offset)
     inner.param_types = source.param_types
