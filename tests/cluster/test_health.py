@@ -70,7 +70,9 @@ def test_a_trace_shows_locks_prepares_log_rounds_and_syncs(world):
     )
     world.wait(0.5)
     world.execute(holder, "COMMIT")
-    lines = [line for (line,) in world.finish(traced) if line.startswith("node")]
+    plan = [line for (line,) in world.finish(traced)]
+    assert "        Ranges Touched: 2" in plan
+    lines = [line for line in plan if line.startswith("node")]
     assert max(float(line.split()[3]) for line in lines if line.endswith("Get lock wait")) > 400
     assert sum(line.endswith("Prepare log round") for line in lines) == 2
     assert len({line.split()[1] for line in lines if line.endswith("sync")}) >= 2
