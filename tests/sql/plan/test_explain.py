@@ -1,4 +1,4 @@
-"""EXPLAIN ANALYZE, parameters and the structured formats. `postgres/explain.txt` compares the layout with PostgreSQL."""
+"""EXPLAIN ANALYZE, parameters and the structured formats. `postgres/explain.txt` has the layout."""
 
 from __future__ import annotations
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.parameters import boolean
 from txndb.sql.parse import ast
 
+_BOOLEANS: Final = ("true", "false", "on", "off", "1", "0")
 _VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit")
 
 
@@ -17,5 +17,5 @@ def check_options(what: str, options: Sequence[ast.UtilityOption], known: frozen
     for option in options:
         if option.name not in known:
             raise sql_error("42601", f'unrecognized {what} option "{option.name}"', position=option.pos)
-        if option.name not in _VALUED and boolean(option.value or "on") is None:
+        if option.name not in _VALUED and (option.value or "on").lower() not in _BOOLEANS:
             raise sql_error("42601", f"{option.name} requires a Boolean value")
