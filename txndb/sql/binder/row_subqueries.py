@@ -12,6 +12,7 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
+from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.scope import BindContext, BindsExprs
 from txndb.sql.parse import ast
@@ -84,6 +85,12 @@ def equality_key(value: Expr) -> Expr:
     """Return the key by which a value is hashed. It is no value of the type, so it must not be folded to a constant."""
     key = group_key(value.type)
     return value if key is None else Call(value.type, "key", (value,), key, volatility="s")
+
+
+def without_equality_key(expr: Expr) -> Expr:
+    """Undo `equality_key`."""
+    is_key = isinstance(expr, Call) and expr.name == "key" and not isinstance(expr.fn, RoutineCall)
+    return expr.children()[0] if is_key else expr
 
 
 def _quantify(op: str, tests: list[tuple[Compare, Compare]], every: bool, row: Any, rows: Any) -> bool | None:

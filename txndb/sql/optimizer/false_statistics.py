@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from random import Random
+from collections.abc import Sequence
+from hashlib import blake2s
 
 from msgspec.structs import replace
 
@@ -12,12 +13,20 @@ from txndb.sql.catalog.statistics import ColumnStatistics, TableStatistics
 
 def falsified(table: TableDesc, real: TableStatistics, seed: int) -> TableStatistics:
     """Return arbitrary sizes and numbers of distinct values. They depend only on the seed and the table's name."""
-    rng = Random(f"{seed} {table.name}")
+
+    def draw(options: Sequence[float], *what: object) -> float:
+        digest = blake2s(repr((seed, table.name, *what)).encode()).digest()
+        return options[digest[0] % len(options)]
+
     columns = {}
     for column in table.columns:
         known = real.columns.get(column.position) or ColumnStatistics(column.type_oid, 0.0, 1.0, 8)
-        distinct = rng.choice((2.0, 2.0, 30.0, 1000.0, -0.1, -1.0))
         columns[column.position] = replace(
-            known, distinct=distinct, null_fraction=rng.choice((0.0, 0.001, 0.5))
+            known,
+            distinct=draw((2.0, 2.0, 30.0, 1000.0, -0.1, -1.0), "distinct", column.name),
+            null_fraction=draw((0.0, 0.001, 0.5), "nulls", column.name),
         )
-    return TableStatistics(10.0 ** rng.uniform(0, 7), 10.0 ** rng.uniform(1, 4), rng.choice((1, 20)), columns)
+    rows = draw([10.0**power for power in range(8)], "rows")
+    return TableStatistics(
+        rows, draw((10.0, 100.0, 10_000.0), "bytes"), int(draw((1, 20), "ranges")), columns
+    )

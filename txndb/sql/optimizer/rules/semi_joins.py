@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from txndb.sql.binder.row_subqueries import without_equality_key
 from txndb.sql.optimizer.conditions import equality, is_hashable_pair, may_fail
 from txndb.sql.optimizer.decorrelate import Correlation
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of
@@ -27,7 +28,6 @@ from txndb.sql.plan.expr import (
     is_volatile,
     walk,
 )
-from txndb.sql.types import group_key
 
 
 def semi_joins(plan: lo.Logical) -> lo.Logical:
@@ -89,9 +89,9 @@ def _in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]] | None:
     if isinstance(rows, lo.Project) and isinstance(first := rows.exprs[0], Call | MakeArray):
         if isinstance(first, MakeArray) and isinstance(value, MakeArray) and rows.columns[0].name == "row":
             rows, values, fields = rows.input, value.items, first.items
-        elif _is_key(first):
+        elif without_equality_key(first) is not first:  # a join computes its own keys
             rows, fields = rows.input, (first,)
-    pairs = [(_without_key(a), _without_key(b)) for a, b in zip(values, fields, strict=True)]
+    pairs = [(without_equality_key(a), without_equality_key(b)) for a, b in zip(values, fields, strict=True)]
     if not all(
         columns_of(a) and is_hashable_pair(a.type, b.type) and a.type.kind != "record" for a, b in pairs
     ):
@@ -104,15 +104,6 @@ def _in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]] | None:
     return (
         None if found is None or any(may_fail(b) for _, b in pairs) else (found[0], [*equalities, *found[1]])
     )
-
-
-def _is_key(expr: Expr) -> bool:
-    return isinstance(expr, Call) and expr.name == "key" and expr.fn is group_key(expr.type)
-
-
-def _without_key(expr: Expr) -> Expr:
-    """Undo the binder's `equality_key`, since a join computes its own keys."""
-    return expr.children()[0] if _is_key(expr) else expr
 
 
 def _is_limited(node: lo.Logical) -> bool:
