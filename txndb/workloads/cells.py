@@ -135,7 +135,7 @@ class Rows:
         return (table,)
 
     async def read(self, execute: Execute, row: int, *, lock: bool = False) -> list[int]:
-        sql = f"SELECT v FROM {self.name} WHERE k IN (-1, $1) ORDER BY pos{_for(lock)}"
+        sql = f"SELECT v FROM {self.name} WHERE k IN (-1, $1) ORDER BY k, pos{_for(lock)}"
         return [int(found) for (found,) in (await execute(sql, (row,))).rows]
 
     async def write(self, execute: Execute, row: int, value: int) -> None:
