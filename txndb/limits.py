@@ -58,6 +58,8 @@ LOG_RESERVE_BYTES: Final = 8 * 1024 * 1024
 """Reserved disk space, released so that a full disk can still take writes that must not fail (rule P1)."""
 LOG_ROOM_BYTES_MIN: Final = 64 * 1024 * 1024
 """Proposals are refused while less than this is free."""
+LATE_STATISTICS_BYTES_MAX: Final = LOG_RESERVE_BYTES // 4
+"""A full disk still takes this many bytes of the table statistics that were proposed before a leader knew of it."""
 LOG_SEGMENTS_MAX: Final = 8
 """Above this many segments, short log tails that pin the oldest are rewritten."""
 LOG_REWRITE_BYTES_MAX: Final = 1024 * 1024

@@ -107,3 +107,18 @@ def test_reads_go_on_in_a_stall_that_outlasts_the_catalog_lease(monkeypatch) -> 
     read = world.loop.create_task(world.connect(first).execute("SELECT v FROM t"))
     world.wait(1)
     assert read.done() and not read.exception()
+
+
+def test_a_full_follower_takes_only_a_bounded_amount_of_statistics(monkeypatch) -> None:
+    monkeypatch.setattr("txndb.cluster.replicas.store.LATE_STATISTICS_BYTES_MAX", 100_000)
+    world = table()
+    world.at(1, "INSERT INTO t SELECT k, repeat('x', 900) || k FROM generate_series(1, 50) k")
+    leads = leader(world)
+    full = next(number for number in (1, 2, 3) if number != leads)
+    world.wait(3)
+    leave(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
+    world.wait(2)
+    free = world.hosts[full - 1].disk.free_bytes()
+    for _ in range(10):
+        world.at(leads, "ANALYZE t")
+    assert 45_000 < free - world.hosts[full - 1].disk.free_bytes() < 250_000

@@ -52,6 +52,8 @@ META_END: Final = bytes((META[0] + 1,))
 SYSTEM: Final = b"\x08"
 CLUSTER: Final = SYSTEM + b"cluster\0"
 """The cluster's own rows: members, counters, catalog leases."""
+STATISTICS: Final = SYSTEM + b"sql\0\x0e"
+"""The statistics of tables. They lie among the rows of the SQL catalog."""
 TABLES: Final = b"\x10"
 KEY_MIN: Final = b""
 KEY_MAX: Final = b"\xff"

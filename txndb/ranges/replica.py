@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from txndb.clock import Clock
-from txndb.encoding.keys import CLUSTER, META
+from txndb.encoding.keys import CLUSTER, META, STATISTICS
 from txndb.errors import DiskFullError, InternalError
 from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.limits import PAGE_CACHE_BYTES_MIN
@@ -69,6 +69,12 @@ def brings_data(command: Command) -> bool:
     if not isinstance(command, OnePhaseCommand | PrepareCommand):
         return False
     return not all(key.startswith((META, CLUSTER)) for key, _ in command.writes)
+
+
+def stores_statistics(command: Command) -> bool:
+    """Whether a command writes nothing but table statistics."""
+    writes = command.writes if isinstance(command, OnePhaseCommand | PrepareCommand) else ()
+    return bool(writes) and all(key.startswith(STATISTICS) for key, _ in writes)
 
 
 class NodeResources:

@@ -36,6 +36,7 @@ from txndb.limits import (
     ELECTION_MAX_US,
     HEARTBEAT_MISSED_US,
     HEARTBEAT_US,
+    LATE_STATISTICS_BYTES_MAX,
     LOG_TRUNCATE_BYTES_MIN,
 )
 from txndb.raft.core import Raft
@@ -72,7 +73,7 @@ from txndb.ranges.outputs import (
     StartedServing,
     WakeIn,
 )
-from txndb.ranges.replica import NodeResources, Replica, brings_data
+from txndb.ranges.replica import NodeResources, Replica, brings_data, stores_statistics
 from txndb.ranges.state import (
     RAFT_INITIAL_INDEX,
     RAFT_INITIAL_TERM,
@@ -175,10 +176,6 @@ class Slot:
         return [one for one in held if isinstance(one, RangeDescriptor)]
 
 
-def _any_brings_data(entries: Iterable[Entry]) -> bool:
-    return any(e.kind == KIND_NORMAL and e.data and brings_data(decode_command(e.data)) for e in entries)
-
-
 class Store:
     """The replicas of one node over one engine and one Raft log."""
 
@@ -220,6 +217,8 @@ class Store:
         self._closed = False
         self._room = NodeResources(env.page_cache_bytes)
         """The state of the disk at the last `check_disk`."""
+        self._statistics_room = LATE_STATISTICS_BYTES_MAX
+        """The bytes of statistics that are still taken while other data is not."""
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0
@@ -363,10 +362,26 @@ class Store:
         slot = self.slot_of(envelope.range_id, message.to)
         if slot is None or isinstance(message, SnapshotMessage):
             return  # snapshots are stepped by `on_snapshot`, when their data has arrived
-        if not self._takes_data and isinstance(message, Append) and _any_brings_data(message.entries):
+        if not self._takes_data and isinstance(message, Append) and self._refuses(message.entries):
             return
         slot.replica.step(message)
         self._process_outputs(slot)
+
+    def _refuses(self, entries: Iterable[Entry]) -> bool:
+        """Return whether a node that takes no data drops these entries. An entry that most replicas drop holds up all
+        later ones, such as catalog leases. A background task must not cause that, so some statistics are taken."""
+        size = 0
+        for entry in entries:
+            if (
+                entry.kind == KIND_NORMAL
+                and entry.data
+                and brings_data(command := decode_command(entry.data))
+            ):
+                size += len(entry.data)
+                if size > self._statistics_room or not stores_statistics(command):
+                    return True
+        self._statistics_room -= size
+        return False
 
     def slot_of(self, range_id: RangeId, to: ReplicaId) -> Slot | None:
         """Find a message's recipient, creating a replica to hold its vote unless a tombstone covers its id (P5)."""
@@ -885,6 +900,8 @@ class Store:
             self.env.fatal(error)
             return
         room = self._room
+        if for_entries:
+            self._statistics_room = LATE_STATISTICS_BYTES_MAX
         if (for_proposals, for_entries) != (room.for_proposals, room.for_entries):
             room.for_proposals, room.for_entries = for_proposals, for_entries
             if for_proposals:

@@ -35,6 +35,7 @@ from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
 SYSTEM: Final = b"\x08sql\x00"
+"""The prefix of the catalog's rows, and of `txndb.encoding.keys.STATISTICS`."""
 VERSION_KEY: Final = SYSTEM + b"\x01version"
 _CHANGES: Final = SYSTEM + b"\x01changes"
 NEXT_ID_KEY: Final = SYSTEM + b"\x02next-id"
@@ -42,7 +43,6 @@ ROWID_KEY: Final = SYSTEM + b"\x03rowid"
 _DESCRIPTOR: Final = SYSTEM + b"\x04"
 _SEQUENCE: Final = SYSTEM + b"\x05"
 _GARBAGE: Final = SYSTEM + b"\x06"
-STATISTICS: Final = SYSTEM + b"\x0e"
 HOLDS: Final = SYSTEM + b"\x0fholds"
 BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The key span of the row id counter, the descriptors and the sequences."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
+from txndb.errors import DiskFullError
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.leases import CatalogLeases
@@ -129,7 +131,8 @@ class StatisticsService:
 
     async def store(self, table_ids: Collection[int]) -> None:
         """Store the pending events of these tables, and remove the statistics of those that were dropped. After a
-        failure the events stay queued, so one whose commit had an unknown outcome may be counted twice."""
+        failure the events stay queued, so one whose commit had an unknown outcome may be counted twice. A full disk is
+        no error, because this node can plan with the queued events until there is room."""
         cache = self.cache
         async with self._lock:
             for table_id in table_ids:
@@ -137,8 +140,9 @@ class StatisticsService:
             if not cache.storing:
                 return
             catalog = (await self.reading()).catalog
-            while cache.storing:
-                await self._store_batch(catalog, self._next_batch())
+            with suppress(DiskFullError):
+                while cache.storing:
+                    await self._store_batch(catalog, self._next_batch())
 
     def _next_batch(self) -> dict[int, list[Event]]:
         """Choose the tables for one transaction. It has at most one analysis, which may be large."""

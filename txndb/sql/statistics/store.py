@@ -12,8 +12,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from txndb.encoding.keys import STATISTICS
 from txndb.sql.catalog.statistics import TableSummary
-from txndb.sql.catalog.store import STATISTICS, decode_counter, encode_counter
+from txndb.sql.catalog.store import decode_counter, encode_counter
 from txndb.sql.statistics.summary import Event, after, last_columns
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
