@@ -8,11 +8,13 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.errors import LockTimeoutError
+from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api, reading
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.txn.api import Lock, ScanOptions
 from txndb.txn.coordinator import SnapshotReads, Transaction
 from txndb.txn.multispan import one_by_one
+from txndb.txn.readahead import _some_pages
 from txndb.versions import BINARY_VERSION
 
 
@@ -110,3 +112,28 @@ def test_a_long_scan_that_reads_ahead_survives_a_split(monkeypatch):
         return keys
 
     assert world.run(story()) == [key(number) for number in range(0, 300, 2)]
+
+
+def test_the_default_of_an_added_column_is_not_sent_once_for_each_row(monkeypatch):
+    world, sizes = LeaseWorld(), []
+    world.at(1, "CREATE TABLE w (k int PRIMARY KEY, v int)")
+    world.at(1, "INSERT INTO w SELECT generate_series(1, 500)")
+    world.at(1, "ALTER TABLE w ADD wide text DEFAULT repeat('x', 10000)")
+    page = reading.ReplicaReader.page
+
+    def measured(*args):
+        found = page(*args)
+        sizes.extend(len(value) for _, value in found.rows)
+        return found
+
+    monkeypatch.setattr(reading.ReplicaReader, "page", measured)
+    assert world.at(2, "SELECT wide FROM w") == [("x" * 10000,)] * 500
+    assert max(sizes) < SCAN_PAGE_BYTES_MAX
+
+
+def test_long_keys_count_towards_what_is_read_ahead():
+    async def read(start, end):
+        return api.Rows(b"", [(bytes(SCAN_PAGE_BYTES_MAX // 2), b"")], 0, start + b"\0")
+
+    pages, _ = LeaseWorld().run(_some_pages(read, key(0), key(1)))
+    assert len(pages) == 2

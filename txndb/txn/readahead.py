@@ -59,7 +59,7 @@ async def _some_pages(read: ReadPage, start: bytes, end: bytes) -> Progress:
             if not isinstance(response, api.Rows):
                 break
             pages.append(response.rows)
-            size += sum([len(value) for _, value in response.rows])
+            size += sum([len(key) + len(value) for key, value in response.rows])
             start = response.resume or end
             await asyncio.sleep(0)
     return pages, start

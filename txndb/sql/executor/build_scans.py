@@ -24,7 +24,7 @@ from txndb.sql.executor.operators.scan import (
     ShortScan,
     SpanScan,
 )
-from txndb.sql.executor.pushdown import Columns, Groups
+from txndb.sql.executor.pushdown import ROW_BYTES_MIN, Columns, Groups
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import Program, can_express, make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec
@@ -124,6 +124,8 @@ class ScanBuilder:
             return None
         if len(slots) == len(entries.layout) and not pushed and not self.fetches:
             return None  # the stored rows can be sent as they are
+        if index.primary and any(len(str(table.missing[slot])) > ROW_BYTES_MIN for slot in slots):
+            return None  # the default of an added column is not stored, but it would be sent for each row
         program = make_program(table, index, entries.layout, pushed, self.gen(None), Columns(wanted))
         if program is None:
             return None
