@@ -3,8 +3,8 @@
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from txndb.encoding.keys import STATISTICS
 from txndb.errors import TxndbError
-from txndb.sql.catalog.store import STATISTICS
 from txndb.versions import BINARY_VERSION, Since
 
 FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
