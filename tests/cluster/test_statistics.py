@@ -1,10 +1,13 @@
 """Statistics in a simulated cluster: their refresh, their way to other nodes, and pg_stat_statements."""
 
+import asyncio
+
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import STATISTICS
-from txndb.errors import TxndbError
+from txndb.errors import SnapshotTooOldError, TxndbError
+from txndb.sql.statistics import service
 from txndb.versions import BINARY_VERSION, Since
 
 FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
@@ -134,3 +137,33 @@ def test_pg_stat_statements_adds_up_all_nodes(world):
     )
     assert world.at(2, listed) == []
     assert world.at(1, "SELECT rows FROM pg_stat_statements WHERE query LIKE 'INSERT%'") == [(9,)]
+
+
+def test_many_small_tables_are_analyzed_with_one_transaction_and_no_measuring(world, monkeypatch):
+    world.at(1, *(f"CREATE TABLE small{n} AS SELECT 1 AS v" for n in range(10)))
+    world.wait(3)
+    statistics, batches, store_events = world.node(2).sql.services.statistics, [], service.store_events
+    monkeypatch.setattr(statistics, "range_sizes", None)
+    monkeypatch.setattr(
+        service, "store_events", lambda kv, events: batches.append(len(events)) or store_events(kv, events)
+    )
+    world.at(2, "ANALYZE")
+    assert batches == [11]
+
+
+def test_an_analysis_that_fails_late_is_not_repeated_beyond_the_share_of_time(world, monkeypatch):
+    attempts = []
+
+    async def fail_late(*args):
+        attempts.append(args)
+        await asyncio.sleep(1)
+        raise SnapshotTooOldError("the snapshot is too old")
+
+    monkeypatch.setattr(service, "analyze", fail_late)
+    monkeypatch.setattr("txndb.sql.statistics.refresh.INTERVAL_US_MAX", 1_000_000)
+    world.wait(3)
+    world.at(1, FILL.format(1, 100))
+    world.wait(18)
+    assert len(attempts) == 1
+    world.wait(8)
+    assert len(attempts) == 2

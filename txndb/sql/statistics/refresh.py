@@ -161,7 +161,9 @@ class Refresher:
             await self._examine(table_id)
         except Exception as error:  # noqa: BLE001 - statistics are no reason to stop the node
             self._log(f"refreshing the statistics of table {table_id} has failed: {type(error).__name__}")
-            self._postponed[table_id] = _Postponed(self._now_us() + INTERVAL_US_MAX, may_hurry=False)
+            # The time may have gone into waiting for one range, so only this table pays for it.
+            wait_us = max(INTERVAL_US_MAX, round((self._now_us() - began_us) / SHARE))
+            self._postponed[table_id] = _Postponed(self._now_us() + wait_us, may_hurry=False)
             self._retry_us = self._now_us() + RETRY_US
         else:
             self._credit_us -= self._now_us() - began_us

@@ -17,13 +17,14 @@ from txndb.sql.catalog.statistics import TableSummary
 from txndb.sql.executor.index_values import virtual_inputs
 from txndb.sql.statistics.analyze import analyze
 from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
-from txndb.sql.statistics.sizes import RangeSizes, index_span, measure
+from txndb.sql.statistics.sizes import FIRST_ENTRIES, RangeSizes, index_span, measure
 from txndb.sql.statistics.store import read_columns, read_log, store_events
 from txndb.sql.statistics.summary import Analyzed, Counted, Event, TableSize, after, last_columns
 from txndb.txn.api import KV, ReadView, Txn
 from txndb.versions import Since
 
 TABLES_PER_TRANSACTION: Final = 200
+BYTES_PER_TRANSACTION: Final = 64 * 1024
 COLUMNS_PER_READ: Final = 16
 COUNTED_ROWS_MAX: Final = 20_000
 """The size functions take the number of rows of a larger table from its statistics."""
@@ -113,7 +114,9 @@ class StatisticsService:
         before, earlier = self.cache.summary(table.id), self.cache.distributions(table.id, reader)
         found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
         members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
-        ranges = sum([len(await self.range_sizes(*index_span(one, one.primary))) for one in members])
+        ranges = len(members)
+        if found.rows >= FIRST_ENTRIES:  # measuring a range takes longer than analyzing a smaller table
+            ranges = sum([len(await self.range_sizes(*index_span(one, one.primary))) for one in members])
         indexes = await self._index_sizes(reading.view, table, found.rows)
         growth, changed = self._changes_since(before, table)
         size = TableSize(table.primary.id, max(0, found.rows + growth), found.row_bytes, ranges or 1, indexes)
@@ -145,11 +148,12 @@ class StatisticsService:
                     await self._store_batch(catalog, self._next_batch())
 
     def _next_batch(self) -> dict[int, list[Event]]:
-        """Choose the tables for one transaction. It has at most one analysis, which may be large."""
-        batch = {}
+        """Choose the tables for one transaction. It ends once its analyses are large."""
+        batch, size = {}, 0
         for table_id, events in islice(self.cache.storing.items(), TABLES_PER_TRANSACTION):
             batch[table_id] = events
-            if last_columns(events) is not None:
+            size += len(last_columns(events) or b"")
+            if size >= BYTES_PER_TRANSACTION:
                 break
         return batch
 
