@@ -46,7 +46,7 @@ def test_seeds(servers: Servers) -> None:
 @pytest.mark.process
 def test_every_plan_gives_the_same_rows(servers: Servers) -> None:
     counts: Counter[str] = Counter()
-    for seed in seeds(3):
+    for seed in seeds(15)[::5]:  # a seed has more work than others
         if difference := PlanTrial(servers, seed, counts).run():
             pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts

@@ -18,6 +18,8 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from typing import Final
 
 import click
@@ -88,7 +90,7 @@ CANARIES: Final = tuple(
         ("C3", "a proposed transaction may still be wounded"),
         ("K1", "a lost token is answered with a new entry", (), LOCKING, False, ("R3",)),
         ("K2", "index entries and inserted keys are locked shared only", (), LOCKING),
-        ("K3", "locks are granted past older waiters, who do not wound whoever got them"),
+        ("K3", "locks are granted past older waiters, who do not wound the new holders"),
         ("K6", "a statement of a block is retried in a new attempt"),
         ("K7", "a rollback to a savepoint forgets the spans read and the wound", (), ("append", "rw")),
         ("K2-skip", "a skip scan does not lock the gaps between the values that it finds", (), ("paths",)),
@@ -109,7 +111,7 @@ CANARIES: Final = tuple(
         ("D5", "a lease that was asked back while it was being taken is used", (), DDL),
         ("D6", "an acquisition has an age of its own", (), DDL),
         ("D7", "CREATE INDEX reads the rows without locking them", (), DDL),
-        ("D9", "whoever runs goes on in a newer catalog, whatever has changed in it", (), DDL),
+        ("D9", "a transaction goes on in a newer catalog, whatever has changed in it", (), DDL),
         ("D10", "a catalog query reads whichever version its transaction has", (), DDL),
         ("G1", "a joint configuration counts its incoming voters only", ("move",)),
         ("G2", "a configuration is proposed before the last one is committed", ("move",)),
@@ -259,6 +261,12 @@ def line_of(finding: CanaryResult) -> str:
     return f"| {finding.rule} | {finding.broken} | {by} | {median} |"
 
 
+def _search(
+    request: Request, seeds: range, wall_seconds: float, catches: int, canary: Canary
+) -> CanaryResult:
+    return judge(canary, hunt(canary, request, within(seeds, wall_seconds), catches))
+
+
 @click.command()
 @click.option(
     "--rule",
@@ -278,6 +286,7 @@ def line_of(finding: CanaryResult) -> str:
 @click.option(
     "--wall-seconds", type=click.FloatRange(min=1), default=86_400.0, help="Give a canary up after so long."
 )
+@click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes to use.")
 @click.option("--json", "as_json", is_flag=True)
 def main(
     rule: tuple[str, ...],
@@ -287,6 +296,7 @@ def main(
     catches: int,
     seconds: float,
     wall_seconds: float,
+    jobs: int,
     as_json: bool,
 ) -> None:
     """Print, for each rule switched off, who noticed and after how many seeds; exit 1 if one was not caught."""
@@ -295,17 +305,16 @@ def main(
         click.echo(
             f"commit {commit()}\n| rule | what happens without it | caught by | median seeds |\n|---|---|---|---|"
         )
-    for canary in CANARIES:
-        if rule and canary.rule not in rule:
-            continue
-        request = Request(seconds=seconds)
-        if workload is not None:
-            request = msgspec.structs.replace(request, workload=workload)
-            canary = msgspec.structs.replace(canary, workloads=())
-        seeds = within(range(first_seed, first_seed + seeds_max), wall_seconds)
-        finding = judge(canary, hunt(canary, request, seeds, catches))
-        missed += not finding.distances
-        click.echo(msgspec.json.encode(finding).decode() if as_json else line_of(finding))
+    request = Request(seconds=seconds)
+    chosen = [canary for canary in CANARIES if not rule or canary.rule in rule]
+    if workload is not None:
+        request = msgspec.structs.replace(request, workload=workload)
+        chosen = [msgspec.structs.replace(canary, workloads=()) for canary in chosen]
+    search = partial(_search, request, range(first_seed, first_seed + seeds_max), wall_seconds, catches)
+    with ProcessPoolExecutor(jobs) as pool:
+        for finding in (map if jobs == 1 else pool.map)(search, chosen):
+            missed += not finding.distances
+            click.echo(msgspec.json.encode(finding).decode() if as_json else line_of(finding))
     sys.exit(1 if missed else 0)
 
 
