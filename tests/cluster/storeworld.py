@@ -25,6 +25,7 @@ from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
+from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.raft.types import (
     KIND_NORMAL,
     Append,
@@ -177,6 +178,7 @@ class StoreWorld:
         for each in ranges:
             bootstrap_batch(birth, each, ME, Timestamp(0))
         self.engine.write(birth)
+        self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self.room = RoomDisk()
         self.log_disk: Disk = self.room
         self.collected: Callable[[Replica, Effect], None] = lambda replica, effect: None

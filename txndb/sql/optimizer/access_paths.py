@@ -151,7 +151,7 @@ class AccessPaths:
         ordering, reverse = self._order(match, wanted.order)
         entries, cost = self._entries(match)
         cost += entries * (costs.of_exprs(filters) + (0.0 if covering else costs.FETCH))
-        cost += entries * costs.SINGLE_ENTRY if reverse or (covering and self._scan.lock) else 0.0
+        cost += entries * (costs.LOCKED_ENTRY if covering and self._scan.lock else 0.0)
         startup = costs.REQUEST * (1 if covering else 2)
         if is_primary and not match.used and not (ordering and penalty("seqscan")):
             startup += penalty("seqscan")

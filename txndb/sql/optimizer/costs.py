@@ -19,8 +19,9 @@ KEY: Final = 9.0
 ENTRY: Final = 0.4
 """Stepping over a row or an index entry in a scan."""
 BYTE: Final = 0.003
-SINGLE_ENTRY: Final = 4.0
-"""The extra cost of an entry in a backward or locking scan, which gets no whole pages."""
+LOCKED_ENTRY: Final = 4.0
+"""The extra cost of an entry in a locking scan, which gets no whole pages. A backward scan costs as much, but is not
+charged for it: the sort that would replace it delays the first row and holds all rows."""
 FETCH: Final = 10.0
 """Fetching the row of an index entry."""
 BATCH_ROWS: Final = 1000.0
