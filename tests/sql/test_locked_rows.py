@@ -73,3 +73,9 @@ def test_of_names_a_view_or_subquery(jobs, item) -> None:
     a.commit()
     assert rows(a, f"SELECT id FROM {item} x WHERE id = 1 FOR UPDATE OF x") == [1]
     assert rows(b, f"SELECT id FROM {item} x WHERE id < 3 FOR UPDATE OF x SKIP LOCKED") == [2]
+
+
+def test_max_over_a_locking_subquery_locks_all_of_its_rows(jobs) -> None:
+    a, b = jobs
+    assert rows(a, "SELECT max(id) FROM (SELECT id FROM jobs WHERE id < 4 FOR UPDATE) s") == [3]
+    assert rows(b, "SELECT id FROM jobs WHERE id < 6 ORDER BY id FOR UPDATE SKIP LOCKED") == [4, 5]

@@ -64,7 +64,7 @@ def nodes(conn, sql):
             "Seq Scan 10x1, Aggregate 1x3, Seq Scan 7x3",
         ),
         (
-            "WITH w AS (TABLE u) TABLE w UNION ALL TABLE w",
+            "WITH w AS MATERIALIZED (TABLE u) TABLE w UNION ALL TABLE w",
             "Append 20x1, Seq Scan 10x1, CTE Scan 10x1, CTE Scan 10x1",
         ),
         (

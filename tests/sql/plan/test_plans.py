@@ -93,3 +93,16 @@ def test_the_workload_of_paths_reaches_each_of_them() -> None:
             assert marks[name] in await _explain(session, ";\n".join(texts)), name
 
     run_async(run())
+
+
+def test_a_sort_key_does_not_grow_with_each_subquery_that_a_limit_passes() -> None:
+    query = "SELECT k FROM generate_series(1, 3) k"
+    for _ in range(16):
+        query = f"SELECT k + k - k AS k FROM ({query}) s"
+
+    async def run() -> None:
+        session = await Database().session()
+        await session.execute("SET statement_timeout = '10s'")
+        assert (await outcome(session, f"{query} ORDER BY k DESC LIMIT 1")).rows == [["3"]]
+
+    run_async(run())

@@ -38,6 +38,7 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Const, Expr
 from txndb.sql.plan.logical import (
+    Barrier,
     Filter,
     FromItem,
     Limit,
@@ -323,10 +324,12 @@ def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Lo
 
 def _is_materialized(common: Cte, plan: Logical) -> bool:
     """As in PostgreSQL, a CTE is computed once if it says so or has several references. That is not possible if it
-    depends on an outer row or a recursion, and a recursive one stays inline so that a LIMIT can end it."""
+    depends on an outer row or a recursion, and a recursive one stays inline so that a LIMIT can end it. One that only
+    selects from a table stays inline too, so that each reference can use the table's indexes."""
     wanted = common.table.materialized
     if wanted is None:
-        wanted = common.references[common.table.name] > 1
+        only_selects = all(isinstance(node, Scan | Filter | Project | Barrier) for node in walk_plan(plan))
+        wanted = common.references[common.table.name] > 1 and not only_selects
     recurses = (isinstance(node, Recursive | WorkingRows) for node in walk_plan(plan))
     return wanted and not outer_params(plan) and not any(recurses)
 

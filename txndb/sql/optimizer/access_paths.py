@@ -261,7 +261,7 @@ class AccessPaths:
         others = [one for one in self._restrictions if one.source is not condition]
         members = []
         for branch in condition.args:
-            own = [one for one in self._finder.all(conjuncts(branch)) if not any(map(may_fail, one.values))]
+            own = [one for one in self._finder.of_branch(branch) if not any(map(may_fail, one.values))]
             matches = [m for m in self._all_matches([*own, *others]) if any(one in own for one in m.used)]
             if not matches:
                 return None

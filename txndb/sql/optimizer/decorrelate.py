@@ -40,14 +40,14 @@ class Correlation:
         return rest, [self.over_input(condition) for condition in self._pulled]
 
     def for_join(self, plan: lo.Logical) -> tuple[lo.Logical, list[Expr]] | None:
-        """Like `pull_up`, for a join. That needs an equality, and reads rows that no outer row asks for, so nothing
-        that is evaluated for those may fail."""
+        """Like `pull_up`, for a join. That needs an equality. A join reads rows that no outer row asks for, computes
+        its keys before the conditions that guard them, and may run before other joins, so none of that may fail."""
         found = self.pull_up(plan)
         if found is None or not any(join_pair(condition, ids_of(found[0])) for condition in found[1]):
             return None
         own = ids_of(found[0])
         keys = [side for condition in found[1] for side in join_pair(condition, own) or ()]
-        return None if can_fail(found[0]) or any(map(may_fail, keys[1::2])) else found
+        return None if can_fail(found[0]) or any(map(may_fail, keys if self._as_set else found[1])) else found
 
     def _visit(self, node: lo.Logical) -> lo.Logical | None:
         match node:

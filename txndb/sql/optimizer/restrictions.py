@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
+from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.optimizer.time_bounds import TIME_OIDS, time_bound
 from txndb.sql.plan.expr import (
     And,
@@ -67,6 +68,15 @@ class RestrictionFinder:
     def all(self, conditions: Iterable[Expr]) -> list[Restriction]:
         """Return the restrictions that follow from the conditions."""
         return [found for condition in conditions for found in self._of(condition)]
+
+    def of_branch(self, branch: Expr) -> list[Restriction]:
+        """Return the restrictions of one branch of an OR. Their values are computed before the scan, so they must not
+        fail if a term guards them, as in `$1 <> 0 AND a = 10 / $1`."""
+        terms = conjuncts(branch)
+        found = self.all(terms)
+        if any(map(self._is_value, terms)):
+            return [one for one in found if all(map(is_leakproof, one.values))]
+        return found
 
     def _is_value(self, expr: Expr) -> bool:
         return not any(i in self._own for i in columns_of(expr)) and not is_volatile(expr)
@@ -135,7 +145,7 @@ class RestrictionFinder:
         exact = True
         for arg in condition.args:
             terms = conjuncts(arg)
-            found = {one.column: one for one in self.all(terms) if one.kind in ("equal", "list")}
+            found = {one.column: one for one in self.of_branch(arg) if one.kind in ("equal", "list")}
             exact = exact and len(terms) == 1 and all(one.exact for one in found.values())
             lists = {column: [] for column in found} if lists is None else lists
             lists = {column: members for column, members in lists.items() if column in found}

@@ -199,7 +199,7 @@ class Shared(Operator):
         if store is None:
             store = StatementRowStore(x.holding())
             try:
-                await store.fill(self.input.batches(x), x.hold)
+                await store.fill(self.input.batches(x), lambda _: None)
             except BaseException:
                 store.release()
                 raise

@@ -12,7 +12,7 @@ from typing import Final
 
 from txndb.sql.optimizer.conditions import as_column
 from txndb.sql.optimizer.decorrelate import is_simple_aggregate
-from txndb.sql.optimizer.properties import by_position, constant_columns
+from txndb.sql.optimizer.properties import by_position, constant_columns, has_locks
 from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Aggregate, Col, Const, IsTest
@@ -49,7 +49,7 @@ def _indexed_argument(call: Aggregate, rows: lo.Logical) -> Col | None:
         return None
     scan = rows.input if isinstance(rows, lo.Barrier) else rows
     column = as_column(call.args[0])
-    if not isinstance(scan, lo.Scan) or column is None or column.type.oid == BPCHAR.oid:
+    if not isinstance(scan, lo.Scan) or has_locks(scan) or column is None or column.type.oid == BPCHAR.oid:
         return None
     fixed = constant_columns(scan.filters).keys() - {column.id}
     members = (scan,) if scan.members is None else scan.members

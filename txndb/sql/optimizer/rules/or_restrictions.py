@@ -31,14 +31,16 @@ def or_restrictions(plan: Logical) -> Logical:
 def _implied(join: Join, side: Logical) -> list[Expr]:
     ids = ids_of(side)
     found = (_about(condition, ids) for condition in join.conditions if isinstance(condition, Or))
-    return [condition for condition in found if condition is not None]
+    return [condition for condition in found if condition is not None and columns_of(condition)]
 
 
 def _about(condition: Expr, ids: set[int]) -> Expr | None:
-    """Return a condition on the columns `ids` that follows from the given one, if there is any."""
-    if set() < columns_of(condition).keys() <= ids and not may_fail(condition):
+    """Return a condition on the columns `ids` that follows from the given one, if there is any. Terms without
+    columns stay, because they may guard the others."""
+    if columns_of(condition).keys() <= ids and not may_fail(condition):
         return condition
     if not isinstance(condition, Or):
         return None
     branches = [[one for term in conjuncts(arg) if (one := _about(term, ids))] for arg in condition.args]
-    return Or(BOOL, tuple(map(all_of, branches))) if all(branches) else None
+    restricts = all(any(map(columns_of, terms)) for terms in branches)
+    return Or(BOOL, tuple(map(all_of, branches))) if restricts else None

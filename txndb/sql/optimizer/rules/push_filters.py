@@ -63,7 +63,7 @@ def _visit(node: Logical) -> Logical:
     if isinstance(node, Filter):
         return push(node.input, conjuncts(*node.conditions))
     if isinstance(node, Join):
-        return _join(node, [])
+        return push_at_join(node, [])
     return node
 
 
@@ -88,7 +88,7 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
         case Project():
             return _project(node, conditions)
         case Join():
-            return _join(node, conditions)
+            return push_at_join(node, conditions)
         case Apply():
             return _apply(node, conditions)
         case Aggregation():
@@ -180,7 +180,7 @@ def _set_operation(node: SetOp, conditions: list[Expr]) -> Logical:
     return filtered(node.with_inputs(tuple(branches)), stay)
 
 
-def _join(node: Join, above: list[Expr]) -> Logical:
+def push_at_join(node: Join, above: list[Expr]) -> Logical:
     """Push the conditions from above, and the join's own, to the sides that the kind of join allows."""
     left_ids = {c.id for c in node.left.columns}
     right_ids = {c.id for c in node.right.columns}

@@ -8,12 +8,17 @@ Volatile expressions stay where they are, and so does whatever the sort needs.
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from txndb.sql.optimizer.conditions import substitute
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of, matches_once
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import columns_of, is_volatile
+from txndb.sql.plan.expr import columns_of, is_volatile, walk
+
+KEY_NODES_MAX: Final = 200
+"""Each projection that a sort passes may multiply the size of its keys."""
 
 
 def push_limits(plan: lo.Logical) -> lo.Logical:
@@ -40,7 +45,8 @@ def _push(limit: lo.Limit, items: tuple[lo.SortItem, ...], node: lo.Logical) -> 
         case lo.Project() if not any(map(is_volatile, node.exprs)):
             made = node.definitions()
             lower = tuple(replace(item, expr=substitute(item.expr, made)) for item in items)
-            return node.with_inputs((_push(limit, lower, node.input),))
+            if sum(1 for item in lower for _ in walk(item.expr)) <= KEY_NODES_MAX:
+                return node.with_inputs((_push(limit, lower, node.input),))
         case lo.Apply(first=False) if not node.kind.startswith("lateral") and read <= ids_of(node.input):
             if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
                 return node.with_inputs((_push(limit, items, node.input), node.subplan))

@@ -14,7 +14,7 @@ from txndb.sql.binder.row_subqueries import without_equality_key
 from txndb.sql.optimizer.conditions import equality, is_hashable_pair, may_fail
 from txndb.sql.optimizer.decorrelate import Correlation
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of
-from txndb.sql.optimizer.rules.push_filters import push
+from txndb.sql.optimizer.rules.push_filters import push_at_join
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import (
     Call,
@@ -44,13 +44,13 @@ def semi_joins(plan: lo.Logical) -> lo.Logical:
             return node
         for condition in node.conditions:
             if (join := _as_join(apply, condition)) is not None:
-                return push(join, [other for other in node.conditions if other is not condition])
+                return push_at_join(join, [other for other in node.conditions if other is not condition])
         return node
 
     return lo.transform_up(plan, visit)
 
 
-def _as_join(node: lo.Apply, condition: Expr) -> lo.Logical | None:
+def _as_join(node: lo.Apply, condition: Expr) -> lo.Join | None:
     made, negated = node.columns[-1], isinstance(condition, Not)
     test = condition.arg if isinstance(condition, Not) else condition
     found = None
