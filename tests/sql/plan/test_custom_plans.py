@@ -140,3 +140,8 @@ def test_planning_a_large_join_lets_other_tasks_run():
     found, turns = run_async(work())
     assert found == [(0,)]
     assert turns > 5
+
+
+def test_a_lookup_join_does_not_compute_a_bound_before_its_guard():
+    query = "SELECT count(*) FROM (VALUES (0), (1)) v (d) LEFT JOIN t ON v.d <> 0 AND t.id > 2998 / v.d"
+    assert run("SET enable_seqscan = off", query) == [(3,)]

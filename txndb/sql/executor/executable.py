@@ -102,10 +102,12 @@ class Executable:
         """Return the plan that runs for the parameters of `x`, which may be this one."""
         return self if self._variants is None else await self._variants.choose(x)
 
-    async def run(self, x: ExecContext) -> tuple[int, Rows]:
+    def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Rows]]:
         """Run the statement to its end; return the number of rows affected or returned, and the rows for the client."""
-        chosen = self if self._variants is None else await self._variants.choose(x)
-        return await chosen._run_whole(x)
+        return self._run_whole(x) if self._variants is None else self._run_chosen(x)
+
+    async def _run_chosen(self, x: ExecContext) -> tuple[int, Rows]:
+        return await (await self.for_execution(x))._run_whole(x)
 
     async def _run_whole(self, x: ExecContext) -> tuple[int, Rows]:
         if self.may_wait and not is_bridged():

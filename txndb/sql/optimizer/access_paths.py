@@ -78,6 +78,9 @@ class AccessPaths:
     def lookup(self, conditions: Sequence[Expr]) -> tuple[IndexScan, tuple[Expr, ...]] | None:
         """Return the cheapest path for one outer row of a join, and the join conditions that it leaves to check."""
         given = self._finder.all(conditions)
+        if any(ids_of(self._scan).isdisjoint(columns_of(condition)) for condition in conditions):
+            # Bounds are computed first, although such a condition on the outer row may guard them.
+            given = [one for one in given if not any(map(may_fail, one.values))]
         found = []
         for match in self._all_matches([*given, *self._restrictions]) if given else ():
             joined = [one for one in match.used if one in given]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from heapq import nlargest
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -16,6 +18,8 @@ from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRows
 from txndb.sql.types.core import TEXT
 
+PROBED_TABLES_MAX: Final = 3
+
 
 def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     """Plan the scan of a hierarchy. Rows have the layout of `scan.table`, with NULL in unused columns. The wanted order
@@ -25,7 +29,7 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     if pruning is not None and all(isinstance(value, Const) for value in pruning.values):
         kept = set(pruning.members([value.value for value in pruning.values if isinstance(value, Const)]))
         tables, pruning = tuple(one for one in tables if one.table.id in kept), None
-    members = tuple(_plan_child(context, scan, member, wanted) for member in tables)
+    members = _plan_children(context, scan, tables, wanted)
     count = len(members)
     if pruning is not None:
         prune = pruning.members
@@ -48,6 +52,20 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
         table_ids=tuple(member.table.id for member in tables),
         pruning=pruning,
     )
+
+
+def _plan_children(
+    context: PlanContext, scan: Scan, tables: Sequence[Scan], wanted: Wanted
+) -> tuple[Physical, ...]:
+    """Plan each table. Only the largest keep their probes, since every execution evaluates those."""
+    probed = nlargest(PROBED_TABLES_MAX, tables, key=lambda member: context.statistics(member.table).rows)
+    probes, plans = context.estimator.values.probes, []
+    for member in tables:
+        before = len(probes)
+        plans.append(_plan_child(context, scan, member, wanted))
+        if member not in probed:
+            del probes[before:]
+    return tuple(plans)
 
 
 def _pruning(context: PlanContext, scan: Scan) -> Pruning | None:

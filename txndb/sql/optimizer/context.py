@@ -74,12 +74,8 @@ class PlanContext:
     @property
     def is_draft(self) -> bool:
         """Whether this plan will never run, because each execution is going to get a custom plan."""
-        values = self.estimator.values
-        return (
-            values.params is None
-            and bool(values.probes)
-            and self.settings.plan_cache_mode != "force_generic_plan"
-        )
+        values, is_forced = self.estimator.values, self.settings.plan_cache_mode == "force_generic_plan"
+        return self.has_choices and values.params is None and bool(values.probes) and not is_forced
 
     def penalty(self, method: str) -> float:
         """Return the extra cost of a method, which is huge if its `enable_*` setting is off."""

@@ -48,6 +48,8 @@ class PhysicalPlanner:
     def choose(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
         """Return the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
         yield_point(5)
+        if self._context.is_draft:
+            wanted = ALL_ROWS
         found = self._chosen.get((node, wanted))
         if found is None:
             found = self._chosen[node, wanted] = _PLANNERS.get(type(node), PhysicalPlanner._other)(

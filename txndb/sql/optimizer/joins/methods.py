@@ -194,7 +194,9 @@ class JoinMethods:
         node, rows = relation.node, max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
         if relation.bit in self._paths or isinstance(node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows):
             return None
-        if rows * costs.KEY > relation.plan.cost + self._context.penalty("hashjoin"):
+        if self._context.is_draft or rows * costs.KEY > relation.plan.cost + self._context.penalty(
+            "hashjoin"
+        ):
             return None
         size = min(costs.BATCH_ROWS, 4.0 ** round(log2(rows) / 2))
         for at, (outer, inner) in enumerate(step.pairs):
