@@ -15,7 +15,7 @@ from statistics import geometric_mean
 
 import psycopg
 from catalog import processor_ms
-from run import number, replace_between
+from run import replace_between
 from shop import shop
 from suite import Query, Suite
 from tpch import tpch
@@ -81,7 +81,7 @@ def run(suite: Suite, sizes: Sequence[int]) -> tuple[str, bool]:
         peer = Server(url)
         peer.load(suite)
         expected = [peer.measure(query) for query in suite.queries]
-    rows = [[query.name, f"{number(ms)} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
+    rows = [[query.name, f"{ms:,.2f} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
     last, is_right = ["**geometric mean**", ""], True
     for size in sizes:
         with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), size) as cluster:
@@ -94,7 +94,9 @@ def run(suite: Suite, sizes: Sequence[int]) -> tuple[str, bool]:
                 ms, found = server.measure(query)
                 ratios.append(ms / peer_ms)
                 is_right &= found == answer
-                row.append(f"{ratios[-1]:.1f}{'' if found == answer else ' **wrong answer**'}")
+                row.append(
+                    f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{'' if found == answer else ' **wrong answer**'}"
+                )
             last.append(f"**{geometric_mean(ratios):.1f}**")
     head = ["query", "PostgreSQL", *(f"times that, {size} node{'s' * (size > 1)}" for size in sizes)]
     lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]

@@ -62,10 +62,7 @@ QUERIES = [
         JOIN regions r ON r.id = u.region_id WHERE u.email = 'u77@example.test' GROUP BY 1, 2 ORDER BY 1, 2""",
     ),
     Query("view_of_join", "SELECT * FROM order_lines WHERE order_id = %s ORDER BY item_id", (31337,)),
-    Query(
-        "grouped_view",
-        "SELECT t.* FROM users u JOIN user_totals t ON t.user_id = u.id WHERE u.email = 'u77@example.test'",
-    ),
+    Query("grouped_view", "SELECT * FROM user_totals WHERE user_id = %s", (4242,)),
     Query(
         "scalar_for_page",
         """SELECT u.id, (SELECT count(*) FROM orders o WHERE o.user_id = u.id),
