@@ -164,6 +164,8 @@ class AccessPaths:
             )
         if not (is_primary or ordering) and entries > self.table_rows / 2:
             startup += costs.UNFAMILIAR_ORDER
+        if not is_primary and not match.used:
+            cost += entries * costs.UNCACHED_ENTRY
         return self._node(
             index,
             filters,

@@ -53,6 +53,9 @@ SCANNED_ROWS_MIN: Final = 300.0
 """A full scan is charged for at least this many rows, because a small table may have grown since it was measured."""
 UNFAMILIAR_ORDER: Final = 2000.0
 """Reading most of a table through a secondary index must save this much. So a small table comes in key order."""
+UNCACHED_ENTRY: Final = 0.5
+"""The extra cost of an entry in a full scan of a secondary index, whose pages are less often cached than the
+table's."""
 DISABLED: Final = 1e10
 """The charge for a method that a setting has switched off. It is still used if there is no other."""
 EARLY_STOP_RISK: Final = 2.0
