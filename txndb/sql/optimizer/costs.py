@@ -1,5 +1,8 @@
-"""The cost model. A cost is an estimate of microseconds of work, summed over all nodes. `bench/costs.py` measures the
-constants."""
+"""The cost model. A cost is an estimate of microseconds of work, summed over all nodes.
+
+The costs of requests, rows and operators follow `bench/costs.py`. The charges for locks, spilling, routines and risks
+are judgments.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Partition pruning. It happens each time a scan runs, since literals are parameters too.
+"""Partition pruning. Constants prune when the scan is planned, and parameters or lifted literals each time it runs.
 
 Every filter is still applied to the rows: a condition that is not understood here only prunes nothing.
 """
