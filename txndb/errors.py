@@ -115,6 +115,11 @@ class RetryError(TxndbError, sqlstate="40001", retryable=True):
     key: bytes = b""
 
 
+class KeyExistsError(RetryError):
+    """A key that the transaction expected to be absent (`Txn.expect_absent`) exists, or could not be checked at once.
+    The transaction had no effect, and its retry has to read the key."""
+
+
 class InFailedTransactionError(TxndbError, sqlstate="25P02"):
     """The transaction already failed; everything but ROLLBACK is refused until it ends."""
 

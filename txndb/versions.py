@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-BINARY_VERSION: Final = 6
+BINARY_VERSION: Final = 7
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 

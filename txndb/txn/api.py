@@ -179,6 +179,14 @@ class Txn(ReadView, Protocol):
         """Lock the keys on which no running transaction has a conflicting lock, and report for each whether it has
         changed since an unlocked read at `since`."""
 
+    async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
+        """Lock those keys on which no running transaction has a conflicting lock, and return their stored values. This
+        ignores the write buffer, and needs cluster version 4."""
+
+    def expect_absent(self, keys: Sequence[bytes]) -> None:
+        """Commit only if these keys have no stored value. `commit` locks them EXCLUSIVE and checks that, and raises
+        `KeyExistsError` otherwise."""
+
     def nowait_scope(self) -> AbstractContextManager[None]:
         """A context in which requests fail with 55P03 instead of waiting for a running transaction or wounding it."""
 

@@ -30,6 +30,7 @@ from msgspec.structs import replace
 
 from txndb.errors import (
     AnswerTooLargeError,
+    KeyExistsError,
     LimitError,
     LockTimeoutError,
     RetryError,
@@ -309,6 +310,8 @@ class Transaction(Reads):
         self._exclusive: Locks = {}
         """The keys known to be locked EXCLUSIVE. Not a set, which Python's garbage collector would scan."""
         self.writes: dict[bytes, bytes | None] = {}
+        self.absent: list[bytes] = []
+        """The keys that must have no stored value at the commit."""
         self._write_bytes = 0
         self._undo: list[tuple[bytes, bytes | None, bool]] | None = None
         """The buffer's previous content for each write, from the first savepoint on."""
@@ -546,6 +549,23 @@ class Transaction(Reads):
         claims: dict[bytes, Claim] = {key: Claim.OWN for key in asked if key in self.writes}
         await self._claim([key for key in asked if key not in claims], _mode(lock), since, claims)
         return [min(claims[key], claims.get(tie_of(key), Claim.OWN)) for key in keys]
+
+    async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
+        """Lock and read the keys on which no running transaction has a conflicting lock."""
+        values: dict[bytes, bytes | None] = {}
+        for descriptor, part in await self.by_range(keys, self._sender.deadline_us()):
+            response = await self._lock_free_keys(descriptor, list(part), _mode(lock))
+            if response is None:
+                values |= await self.get_free(part, lock)
+                continue
+            values.update(zip(part, response.values or [None] * len(part), strict=True))
+            for key in response.skipped:
+                del values[key]
+        return values
+
+    def expect_absent(self, keys: Sequence[bytes]) -> None:
+        """Commit only if these keys have no stored value."""
+        self.absent += keys
 
     async def _claim_ties(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
         """Lock for FOR KEY SHARE. The rows stay unlocked, so a second read checks that they are unchanged."""
@@ -1030,6 +1050,11 @@ class Transaction(Reads):
     async def commit(self) -> Timestamp:
         """Commit; c, or 0 if nothing was written. Errors as `txndb.txn.api.Txn.commit`."""
         self._check_not_wounded()
+        if self.absent:
+            stored: dict[bytes, bytes | None] = {}
+            await self._lock_points(self.absent, Lock.EXCLUSIVE, stored)
+            if any(value is not None for value in stored.values()):
+                raise KeyExistsError("a key that was expected to be absent exists")
         if not (self.spans or self.writes or self.passed):
             if (
                 self._gateway.clock.latest() > self.not_after
