@@ -15,11 +15,12 @@ SIM_ARGS ?=
 SOAK_ARGS ?=
 CANARY_ARGS ?=
 FUZZ_ARGS ?=
+LEDGER_ARGS ?=
 PYTEST_ARGS ?= -n 2 --dist worksteal
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test check golden sim soak canaries fuzz busy bench clean venv
+.PHONY: demo test check golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(STAMP): pyproject.toml constraints.txt
@@ -61,12 +62,16 @@ busy: $(STAMP)
 		-o faulthandler_timeout=$$((630 + $(ROWS) / 50)) --durations=0 tests/server/test_busy_machine.py
 
 bench: $(STAMP)
+	$(BIN)/python bench/ratios.py
 	$(BIN)/python bench/run.py
 	$(BIN)/python bench/realsizes.py
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/catalog.py
 	$(BIN)/python bench/costs.py
 	$(BIN)/python bench/queries.py shop --nodes 1 3
+
+ledger: $(STAMP)
+	$(BIN)/python bench/ledger.py $(LEDGER_ARGS)
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build *.egg-info

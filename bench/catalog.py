@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import psycopg
+from transactions import processor_ms
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
@@ -31,12 +32,6 @@ TITLES = ("CREATE TABLE", "CREATE TEMP TABLE and the next query")
 
 Costs = dict[tuple[str, int], float]
 """Milliseconds by title and number of tables."""
-
-
-def processor_ms(pids: Sequence[int]) -> float:
-    """Return the time that the threads of these processes have run. Clock ticks would be too coarse."""
-    files = [path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat")]
-    return sum(int(path.read_text().split()[0]) for path in files) / 1e6
 
 
 def postgresql_pids(connection: psycopg.Connection) -> list[int]:

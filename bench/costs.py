@@ -7,17 +7,14 @@ requests. The table has eight columns, and its pages are cached. The remote figu
 from __future__ import annotations
 
 import argparse
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
+from transactions import processor_ms
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
-
-from bench.catalog import processor_ms
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 ROWS = 50_000

@@ -14,11 +14,11 @@ from pathlib import Path
 from statistics import geometric_mean
 
 import psycopg
-from catalog import processor_ms
 from run import replace_between
 from shop import shop
 from suite import Query, Suite
 from tpch import tpch
+from transactions import processor_ms
 
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 

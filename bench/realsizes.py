@@ -1,4 +1,4 @@
-"""Statements over hundreds of thousands of rows, and what others notice meanwhile: `make bench`'s second table.
+"""Statements over hundreds of thousands of rows, and what others notice meanwhile. `make bench` runs it.
 
 Each statement runs once on a three-node txndb and once on PostgreSQL. Beside it three clients keep asking, on txndb
 each at another gateway: `SELECT 1`, an insert of one row, and a read of a row that the statement works on.
@@ -20,7 +20,8 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import psycopg
-from run import number, postgresql, replace_between
+from peer import postgresql, program
+from run import number, replace_between
 
 from txndb.server.http import resident_bytes_of
 from txndb.tools.bench import percentile
@@ -133,8 +134,7 @@ def load(table: str, rows: int) -> Callable[[str], None]:
 
 def pgbench_tables(url: str) -> None:
     """`pgbench -i -s 10`: a million accounts."""
-    binary = max(Path("/usr/lib/postgresql").glob("*/bin/pgbench"))
-    subprocess.run([binary, "-i", "-q", "-s", "10", url], check=True, capture_output=True)
+    subprocess.run([str(program("pgbench")), "-i", "-q", "-s", "10", url], check=True, capture_output=True)
 
 
 COLUMNS = "(id int PRIMARY KEY, k int NOT NULL, g int NOT NULL, note text)"
@@ -221,7 +221,7 @@ def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
     lines = [f"| {' | '.join(HEADING)} |", "|---" * len(HEADING) + "|"]
     with tempfile.TemporaryDirectory(prefix="txndb-real-") as directory:
         base = Path(directory)
-        with LocalCluster(base, 3, ["--cache", "16MB"]) as cluster, postgresql(base) as peer:
+        with LocalCluster(base, 3, ["--cache", "16MB"]) as cluster, postgresql() as peer:
             wait_replicated(cluster.nodes)
             ours = [node.url for node in cluster.nodes]
             streamed = large_result(ours[0], cluster.nodes[0].info.pid)

@@ -1,0 +1,148 @@
+"""Throughput as a share of PostgreSQL's: `make bench`, or `python bench/ratios.py [WORKLOAD …] [--write FILE]`.
+
+Three txndb nodes and three PostgreSQL servers run on this machine, one system idle while the other is measured, in
+turns, so that whatever else the machine does hits both. Clients are spread over all gateways.
+
+With `--minutes N` it runs one workload on txndb alone, and compares the last minute's throughput with the first's.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from peer import postgresql, program
+from run import replace_between
+from transactions import SPLIT, SYSBENCH, WORKLOADS, execute, load, run, settle
+
+from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+
+CLIENTS = 18
+STEADY_MIN = 0.9
+"""The goal for the last minute's throughput, as a share of the first minute's."""
+
+
+class Case(NamedTuple):
+    workload: str
+    clients: int
+    goal: float | None = None
+
+
+CASES = (
+    Case("select", CLIENTS, 0.7),
+    Case("select", 63, 1.0),
+    Case("insert", CLIENTS, 0.7),
+    Case("insert", 1, 0.4),
+    Case("update", CLIENTS, 0.7),
+    Case("update", 63, 1.0),
+    Case("hot", CLIENTS, 1.3),
+    Case("tpcb", CLIENTS, 0.4),
+    Case("transfer", CLIENTS, 0.3),
+    Case("transfer", 1, 0.2),
+    Case("tpcb-split", CLIENTS, 0.2),
+    *(Case(name, CLIENTS) for name in SYSBENCH),
+)
+
+
+@contextmanager
+def three_nodes() -> Iterator[list[LocalNode]]:
+    with (
+        tempfile.TemporaryDirectory(prefix="txndb-ratios-") as directory,
+        LocalCluster(Path(directory), 3) as cluster,
+    ):
+        wait_replicated(cluster.nodes)
+        yield cluster.nodes
+
+
+def prepare(nodes: list[LocalNode], name: str) -> None:
+    if WORKLOADS[name].split:
+        execute(nodes[0].url, SPLIT)
+    settle([node.info.pid for node in nodes], quiet_s=2)
+
+
+def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace) -> str:
+    """Measure a case on both systems, and return its line of the table. A lone client tries each gateway in turn."""
+    workload, rounds = WORKLOADS[case.workload], []
+    for turn in range(options.rounds):
+        first = turn % len(urls)
+        sides = (urls[first:] + urls[:first], [peer] * len(urls))
+        rounds.append([run(workload, side, case.clients, options.seconds).per_second for side in sides])
+    ours, theirs = map(median, zip(*rounds, strict=True))
+    ratio = f"{ours / theirs:.2f}{' **missed**' if ours / theirs < (case.goal or 0) else ''}"
+    return (
+        f"| {workload.title} | {case.clients} | {ours:,.0f} | {theirs:,.0f} | {ratio} | {case.goal or '–'} |"
+    )
+
+
+def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
+    """Return the table, or None without PostgreSQL."""
+    lines = [
+        f"Three nodes, {os.cpu_count()} cores, clients on the same machine; "
+        f"median of {options.rounds} runs of {options.seconds} s.",
+        "",
+        "| workload | clients | txndb, /s | PostgreSQL, /s | ratio | goal |",
+        "|---" * 6 + "|",
+    ]
+    with postgresql() as peer:
+        if peer is None:
+            return None
+        with three_nodes() as nodes:
+            urls = [node.url for node in nodes]
+            for url in (peer, urls[0]):
+                load(url, [WORKLOADS[case.workload] for case in cases])
+            for case in cases:
+                prepare(nodes, case.workload)
+                lines.append(compare(case, urls, peer, options))
+                print(lines[-1], file=sys.stderr, flush=True)
+    return "\n".join(lines) + "\n"
+
+
+def endure(name: str, minutes: int) -> None:
+    """Print each minute's throughput, and then the last as a share of the first."""
+    with three_nodes() as nodes:
+        urls, rates = [node.url for node in nodes], []
+        load(urls[0], [WORKLOADS[name]])
+        prepare(nodes, name)
+        for minute in range(1, minutes + 1):
+            rates.append(run(WORKLOADS[name], urls, CLIENTS, 60).per_second)
+            print(f"minute {minute}: {rates[-1]:,.0f}/s", flush=True)
+    share = rates[-1] / rates[0]
+    print(f"last minute ÷ first minute: {share:.2f} (goal {STEADY_MIN}{', missed' * (share < STEADY_MIN)})")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("workloads", nargs="*", help=f"{', '.join(WORKLOADS)}; by default all")
+    parser.add_argument("--seconds", type=int, default=4)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--minutes", type=int, help="run the first workload, by default update, this long")
+    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
+    options = parser.parse_args()
+    if unknown := set(options.workloads) - set(WORKLOADS):
+        parser.error(f"unknown workload {min(unknown)}")
+    cases = [case for case in CASES if case.workload in (options.workloads or WORKLOADS)]
+    if shutil.which("sysbench") is None:
+        print("sysbench is not installed, so its workloads are skipped.", file=sys.stderr)
+        cases = [case for case in cases if case.workload not in SYSBENCH]
+    if program("pgbench") is None:
+        print("pgbench is not installed, so nothing is measured.", file=sys.stderr)
+    elif options.minutes:
+        endure([*options.workloads, "update"][0], options.minutes)
+    elif (text := ratios(cases, options)) is None:
+        print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
+    else:
+        print(text)
+        if options.write is not None:
+            replace_between(options.write, "ratios", text)
+
+
+if __name__ == "__main__":
+    main()

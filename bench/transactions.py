@@ -1,0 +1,131 @@
+"""The pgbench and sysbench workloads that `ratios.py` and `ledger.py` run."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import psycopg
+from peer import program
+from psycopg.conninfo import conninfo_to_dict
+
+SCALE = 2
+SPLIT = "ALTER TABLE pgbench_accounts SPLIT AT VALUES (100000)"
+SYSBENCH_ROWS = 100_000
+
+
+class Workload(NamedTuple):
+    """A pgbench script, one of pgbench's built-in scripts, or a sysbench test."""
+
+    title: str
+    script: str = ""
+    builtin: str = ""
+    sysbench: str = ""
+    split: bool = False
+    """Whether it runs after `SPLIT`."""
+
+
+def add(amount: int, aid: str) -> str:
+    return f"UPDATE pgbench_accounts SET abalance = abalance + {amount} WHERE aid = :{aid};\n"
+
+
+INSERT = "\\set k random(1, 9000000000000000)\nINSERT INTO notes VALUES (:k, 'a short note');\n"
+TRANSFER = (
+    f"\\set a random(1, 99999)\n\\set b random(100000, 200000)\nBEGIN;\n{add(-1, 'a')}{add(1, 'b')}COMMIT;\n"
+)
+PGBENCH = {
+    "select": Workload("point select", builtin="select-only"),
+    "insert": Workload("single-row insert", INSERT),
+    "update": Workload("single-row update", "\\set k random(1, 200000)\n" + add(1, "k")),
+    "hot": Workload("one hot row", "UPDATE pgbench_branches SET bbalance = bbalance + 1 WHERE bid = 1;\n"),
+    "tpcb": Workload("TPC-B, as loaded", builtin="tpcb-like"),
+    "transfer": Workload("transfer over two ranges", TRANSFER, split=True),
+    "tpcb-split": Workload("TPC-B over several ranges", builtin="tpcb-like", split=True),
+}
+SYSBENCH = {
+    name: Workload(f"sysbench {name}", sysbench=name)
+    for name in ("oltp_point_select", "oltp_update_index", "oltp_insert", "oltp_read_write")
+}
+WORKLOADS = PGBENCH | SYSBENCH
+
+
+class Outcome(NamedTuple):
+    count: int
+    per_second: float
+
+
+def execute(url: str, *statements: str) -> None:
+    with psycopg.connect(url, autocommit=True) as connection:
+        for statement in statements:
+            connection.execute(statement.encode())
+
+
+def load(url: str, workloads: Sequence[Workload]) -> None:
+    """Create and fill the tables that these workloads use."""
+    if not all(workload.sysbench for workload in workloads):
+        finish(start([str(program("pgbench")), "-i", "-q", "-s", str(SCALE), url]))
+        execute(url, "CREATE TABLE notes (k bigint PRIMARY KEY, v text)")
+    if any(workload.sysbench for workload in workloads):
+        finish(start([*sysbench("oltp_read_write", url), "prepare"]))
+
+
+def sysbench(test: str, url: str) -> list[str]:
+    parts = conninfo_to_dict(url)
+    names = {"host": "host", "port": "port", "user": "user", "db": "dbname"}
+    options = [f"--pgsql-{option}={parts[name]}" for option, name in names.items()]
+    return ["sysbench", test, "--db-driver=pgsql", f"--table-size={SYSBENCH_ROWS}", *options]
+
+
+def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
+    """Run a workload with prepared statements, its clients spread evenly over the URLs."""
+    shares = [(url, len(range(i, clients, len(urls)))) for i, url in enumerate(urls[:clients])]
+    with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
+        script.write(workload.script)
+        script.flush()
+        if workload.sysbench:
+            pattern = r"transactions: +(\d+) +\(([\d.]+) per sec"
+            commands = [
+                [*sysbench(workload.sysbench, url), f"--threads={share}", f"--time={seconds}", "run"]
+                for url, share in shares
+            ]
+        else:
+            pattern = r"(?s)actually processed: (\d+).*tps = ([\d.]+)"
+            pgbench = [str(program("pgbench")), "-n", "-M", "prepared", "--max-tries=0", "--random-seed=rand"]
+            pgbench += ["-b", workload.builtin] if workload.builtin else ["-f", script.name]
+            commands = [[*pgbench, "-T", str(seconds), "-c", str(share), url] for url, share in shares]
+        running = [start(command) for command in commands]
+        found = [re.findall(pattern, finish(process))[0] for process in running]
+    return Outcome(sum(int(count) for count, _ in found), sum(float(rate) for _, rate in found))
+
+
+def start(command: list[str]) -> subprocess.Popen[str]:
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+
+def finish(process: subprocess.Popen[str]) -> str:
+    """Return a program's output, or exit with it if the program failed."""
+    output = process.communicate()[0]
+    if process.returncode:
+        raise SystemExit(f"{process.args} failed:\n{output}")
+    return output
+
+
+def processor_ms(pids: Sequence[int]) -> float:
+    """Return the time that the threads of these processes have run. Clock ticks would be too coarse."""
+    files = [path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat")]
+    return sum(int(path.read_text().split()[0]) for path in files) / 1e6
+
+
+def settle(pids: Sequence[int], quiet_s: float, bound_s: float = 120) -> None:
+    """Wait until these processes have finished their background work, such as analyzing a loaded table."""
+    deadline_s = time.monotonic() + bound_s
+    while time.monotonic() < deadline_s:
+        before = processor_ms(pids)
+        time.sleep(quiet_s)
+        if processor_ms(pids) - before < 150 * quiet_s:
+            return
