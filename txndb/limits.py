@@ -47,6 +47,10 @@ APPLY_ENTRIES_MAX: Final = 64
 """The most entries applied at once. A replica catching up on small entries would stall its node for seconds."""
 COMMIT_NOTICE_US: Final = 10_000
 """An idle leader tells followers of a new commit index after this long, when no append carried it."""
+GATHER_US: Final = 10_000
+"""A leader keeps one append in flight while round trips are shorter than this. Over longer ones it pipelines."""
+BULK_US: Final = 20_000
+"""Under load, the followers that commits do not need are sent entries this often."""
 INFLIGHT_APPENDS_MAX: Final = 64
 INFLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """A lagging follower gets no further appends while this much is in flight. It is far below the frame limit."""

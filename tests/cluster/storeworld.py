@@ -320,6 +320,9 @@ class StoreWorld:
         if isinstance(item.message, VoteResponse) and item.message.granted:
             self.granted.append((item.range_id, item.message.term, item.message.to))
 
+    def send_queued(self) -> None:
+        """Nothing is queued: `send` records at once."""
+
     def answer_remote(self, handle: Any, response: api.Response) -> None:
         raise AssertionError("no peer asks")
 

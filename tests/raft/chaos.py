@@ -57,6 +57,8 @@ class ChaosCluster(Cluster):
                 inflight_appends_max=1 if turmoil else 4,
                 inflight_bytes_max=60,
                 election_max_us=520_000 if turmoil else 1_000_000,
+                gather_us=50_000 * (seed % 2),
+                bulk_us=40_000 * (seed % 3),
             ),
             lambda replica: random.Random(seed * 31 + replica).randrange,
         )

@@ -158,8 +158,14 @@ class Member:
     def take(self) -> Ready | None:
         """Begin a Ready, if there is one: from here to `finish` the disk is at work."""
         raft = self.up
+        if committed := raft.take_committed():
+            self.cluster.on_committed(self, committed)
+            self._apply(committed)
+            raft.applied_to(committed[-1].index)
         if self.outstanding is None and raft.has_ready():
-            self.outstanding = raft.ready()
+            ready = self.outstanding = raft.ready()
+            if ready.sends_early and ready.must_persist:
+                self._send(ready)
         return self.outstanding
 
     def finish(self) -> None:
@@ -170,15 +176,22 @@ class Member:
         if ready.must_persist:
             self._persist(ready)
         self.cluster.on_ready(self, ready)
-        for message in ready.messages:
-            self.cluster.send(message)
-        for entry in ready.committed:
-            self.image.apply(entry)
-            self.cluster.on_applied(self, entry)
+        self._send(ready)
+        self._apply(ready.committed)
         raft.advance(ready.number)
         raft.validate()
         for replica in ready.snapshots_wanted:
             self.cluster.on_snapshot_wanted(self, replica)
+
+    def _send(self, ready: Ready) -> None:
+        messages, ready.messages = ready.messages, []
+        for message in messages:
+            self.cluster.send(message)
+
+    def _apply(self, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            self.image.apply(entry)
+            self.cluster.on_applied(self, entry)
 
     def _persist(self, ready: Ready) -> None:
         if ready.snapshot is not None:
@@ -253,6 +266,9 @@ class Cluster:
     def on_ready(self, member: Member, ready: Ready) -> None:
         """A Ready became durable."""
 
+    def on_committed(self, member: Member, entries: Sequence[Entry]) -> None:
+        """A leader applies entries outside of a Ready."""
+
     def on_applied(self, member: Member, entry: Entry) -> None:
         """A member applied an entry."""
 
@@ -278,8 +294,8 @@ class Cluster:
     # -- moving on ---------------------------------------------------------------------------------------------------
 
     def pump(self, member: Member) -> None:
-        """Finish every Ready of a member."""
-        while not member.held and member.raft is not None and member.take() is not None:
+        """Finish every Ready of a member, or only begin one if its disk is held."""
+        while member.raft is not None and member.take() is not None and not member.held:
             member.finish()
 
     def pump_all(self) -> None:

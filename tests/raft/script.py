@@ -3,6 +3,7 @@
 Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent, and nothing moves by itself:
 
     group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]       begin
+          [gather=MS] [bulk=MS]
     join 4                     a replica without a configuration
     settle                     deliver everything until nothing moves
     deliver [FROM>TO …]        deliver what is under way now (of these pairs), once; Readies are done, answers wait
@@ -113,6 +114,9 @@ class TracingCluster(Cluster):
         else:
             super().on_snapshot_wanted(leader, replica)
 
+    def on_committed(self, member: Member, entries: Sequence[Entry]) -> None:
+        self.trace.append(f"{member.id}: apply {format_entries(entries)}")
+
     def on_ready(self, member: Member, ready: Ready) -> None:
         line = self.trace.append
         if ready.soft_state is not None:
@@ -123,7 +127,7 @@ class TracingCluster(Cluster):
         if ready.entries:
             line(f"{member.id}: persist {format_entries(ready.entries)}")
         if ready.committed:
-            line(f"{member.id}: apply {format_entries(ready.committed)}")
+            self.on_committed(member, ready.committed)
         for replica in ready.snapshots_wanted:
             line(f"{member.id}: snapshot wanted by {replica}")
 
@@ -166,6 +170,8 @@ class RaftScript:
                 inflight_appends_max=int(options.get("inflight", 64)),
                 inflight_bytes_max=int(options.get("window", 8 << 20)),
                 uncommitted_bytes_max=int(options.get("uncommitted", 1 << 20)),
+                gather_us=1000 * int(options.get("gather", 0)),
+                bulk_us=1000 * int(options.get("bulk", 0)),
             )
 
         TracingCluster.trace = []

@@ -45,21 +45,18 @@ def test_the_io_worker_keeps_order_and_passes_errors_on() -> None:
     asyncio.run(story())
 
 
-def test_inline_io_completes_in_the_next_turn() -> None:
+def test_inline_io_completes_at_once() -> None:
     async def story() -> None:
         io, ran = InlineIo(), list[str]()
         first = io.run(lambda: ran.append("call"))
         assert ran == ["call"]
-        assert not first.done()
-        await first
+        assert first.done()
 
         def broken() -> None:
             raise OSError("broken")
 
         with pytest.raises(OSError, match="broken"):
             await io.run(broken)
-        io.run(lambda: None).cancel()
-        await io.run(lambda: None)
         await io.close()
 
     asyncio.run(story())
@@ -108,7 +105,7 @@ def test_an_exception_in_a_callback_is_fatal_and_one_of_a_connection_is_not() ->
             raise KeyError("half a step")
 
         loop.call_soon(broken)
-        await InlineIo().run(lambda: None)
+        await asyncio.sleep(0)
         call = loop.call_exception_handler
         call({"message": "m", "exception": ConnectionResetError(), "transport": None, "protocol": None})
         call({"message": "m", "exception": StoreError("disk"), "transport": None, "protocol": None})

@@ -105,12 +105,14 @@ def test_a_connection_reset_under_a_flush_in_pieces_ends_the_flush() -> None:
     async def story(caller: Caller) -> None:
         sock = await caller.connect()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
-        asyncio.get_running_loop().call_soon(
-            sock.close
-        )  # just before the flush, so nobody has heard of it then
+        connection = caller.transport.peers[NodeId(2)]._connection
+        assert connection is not None
+        connection.pause_writing()
         count = 4 * WRITE_HIGH_WATER_BYTES // COALESCE_BYTES_MAX
         for _ in range(count):
             caller.transport.send(NodeId(2), b"z" * COALESCE_BYTES_MAX)
+        sock.close()  # just before the flush, so nobody has heard of it then
+        connection.resume_writing()
         await caller.received.until(lambda: ("down", 2) in caller.received.peers)
         assert 0 < caller.dropped() < count, "some were handed to the socket before it said so"
 

@@ -189,8 +189,9 @@ def test_a_full_queue_drops_and_counts() -> None:
         frame = b"z" * (PEER_QUEUE_BYTES_MAX // 4)
         for _ in range(6):
             a.transport.send(b.node, frame)
-        assert a.transport.metrics()["txndb_peer_frames_dropped_total"] == 3
-        await b.received.until(lambda: len(b.received.frames) == 3)
+        # The first fills the socket's buffer, and three more fit in the queue.
+        assert a.transport.metrics()["txndb_peer_frames_dropped_total"] == 2
+        await b.received.until(lambda: len(b.received.frames) == 4)
         await close(a, b)
 
     run(story)

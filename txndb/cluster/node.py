@@ -450,6 +450,9 @@ class Node:
     def send(self, to: NodeId, item: Any) -> None:
         self.calls.send(to, item)
 
+    def send_queued(self) -> None:
+        self.calls.flush()
+
     def answer_remote(self, handle: Any, response: api.Response) -> None:
         self.calls.answer(handle, response)
 

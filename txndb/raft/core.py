@@ -9,13 +9,14 @@ The driver's loop, for each replica:
     while raft.has_ready():
         ready = raft.ready()
         persist hard_state, entries, snapshot; fsync when must_persist        1
-        send messages                                                         2
+        send messages (during 1 when sends_early)                             2
         apply committed, in order                                             3
         heed soft_state, send snapshots_wanted
         raft.advance(ready.number)
 
 Inputs may come while a Ready is outstanding; a second Ready may not. `now_us` is a suspend-counting monotonic time read
 after the input arrived: a leader's send times may be early and a follower's receipt late, never the other way (L3).
+At any time the driver may apply what `take_committed` returns, which then does not wait for the sync of later entries.
 
 Roles:
 
@@ -31,13 +32,19 @@ Entries are buffered and given to the `LogView` at the next `ready()` or the fir
 two Readies cost one call. A leader builds its appends and heartbeats in `ready()`: proposals made meanwhile share them,
 and no queue grows. A follower queues only its newest acknowledgement, which subsumes earlier ones.
 
+Under load a leader saves messages and syncs in two ways. While round trips are short, proposals gather until the last
+append is acknowledged. And the peers that the last commit did not need are spare: they get entries in bulk, every
+`bulk_us`. That round goes to all peers at once, so the quickest are chosen anew, and a dead one costs `bulk_us` once.
+
 The lease: a voter that received a message that the leader sent at t refuses votes until one minimum election timeout
 after its arrival. So no other replica leads before t + election_min by any clock that runs at most
 `lease_drift_percent` fast. The leader uses the latest t that a majority of the current configuration's voters has
 acknowledged. The caller compares `lease_until_us` with a fresh clock reading (L2).
 
 Invariants; `validate` asserts what can be seen from one replica:
-1. The messages of a Ready depend only on state that this or an earlier Ready persists (P1).
+1. The messages of a Ready depend only on state that this or an earlier Ready persists (P1). They leave when it is
+   durable, except those of a leader whose term and vote are durable already (B5, dissertation §10.2.1). Since only one
+   Ready is outstanding, a leader whose disk hangs falls silent, and is replaced.
 2. Each committed entry is handed out once, in order, and not before the Ready that makes it durable.
 3. A message of another term is acted upon only as figure 2's "rules for all servers" say.
 4. A replica votes once per term, and the vote is durable before it is sent. A candidate's own vote is durable before it
@@ -110,6 +117,10 @@ MESSAGES_MAX = 4096
 """The most queued replies. Further ones are dropped, as a network might drop them."""
 CAUGHT_UP_ENTRIES = 64
 """A peer that lags by at most this many entries may become a voter (G4) or the leader."""
+BULK_ENTRIES_MAX = CAUGHT_UP_ENTRIES // 2
+"""The most entries that are withheld from a spare peer, so that it still counts as caught up."""
+GATHER_BYTES_MAX = 64 * 1024
+"""With more uncommitted bytes than this, proposals are sent at once: large entries gain more from pipelining."""
 
 
 class Raft:
@@ -216,6 +227,14 @@ class Raft:
         self._heartbeat_due = False
         self._heartbeat_us = NEVER_US
         self._commit_notice_us = NEVER_US
+        self._commits_quickly = False
+        """Whether the last commit took a round trip shorter than `gather_us`."""
+        self._next_bulk_us = 0
+        """From then on, appends go to the spare peers too."""
+        self._bulk_index = 0
+        """The last index when they last did. A peer that was not sent this much is catching up, and never waits."""
+        self.bulk_due_us = NEVER_US
+        """`_next_bulk_us` while entries are withheld from a spare peer. Commits may be waiting for a tick then."""
         self._transfer_to = NO_REPLICA
         self._transfer_payload: Callable[[], bytes] = bytes
         self._transfer_us = NEVER_US
@@ -237,6 +256,8 @@ class Raft:
         self._soft = (self.term, self.role, self.leader)
         self._ready_number = 0
         self._outstanding = False
+        self._applies_later = False
+        """Whether the outstanding Ready has entries or a change of roles, which later entries must not overtake."""
 
     # -- messages and time -------------------------------------------------------------------------------------------
 
@@ -293,6 +314,9 @@ class Raft:
             if now_us >= self._election_us:
                 self._campaign()
             return
+        if now_us >= self.bulk_due_us:
+            self._sends_due = True
+            self.bulk_due_us = NEVER_US
         if now_us >= self._commit_notice_us:
             self._heartbeat_due = True
             self._commit_notice_us = NEVER_US
@@ -315,7 +339,7 @@ class Raft:
             return self._election_us if self._may_campaign() else NEVER_US
         if not self._peers:
             return NEVER_US
-        return min(self._heartbeat_us, self._commit_notice_us, self._transfer_us)
+        return min(self._heartbeat_us, self._commit_notice_us, self._transfer_us, self.bulk_due_us)
 
     def silent(self, now_us: int) -> list[ReplicaId]:
         """Return the replicas whose silence may soon cost the group its leader: a follower's leader, or a leader's
@@ -467,6 +491,8 @@ class Raft:
             if self._is_up_to_date(message):
                 self._send(PreVoteResponse(message.sender, self.id, message.term, True))
                 return
+            if self.options.bulk_us and self.role is Role.FOLLOWER:
+                self._campaign()  # a spare peer has timed out first and cannot win, so do not wait for a second timeout
         self._send(PreVoteResponse(message.sender, self.id, self.term, False))
 
     def _on_vote(self, message: Vote) -> None:
@@ -527,7 +553,8 @@ class Raft:
         self._sends_due = False
         self._heartbeat_due = False
         self._heartbeat_us = NEVER_US
-        self._commit_notice_us = NEVER_US
+        self._commit_notice_us = self.bulk_due_us = NEVER_US
+        self._commits_quickly = False
         self._transfer_to = NO_REPLICA
         self._transfer_payload = bytes
         self._transfer_us = NEVER_US
@@ -539,7 +566,8 @@ class Raft:
 
     def propose(self, data: bytes, now_us: int) -> int:
         """Append one entry to the leader's log and return its index; it may still be replaced under another term."""
-        self._advance_now(now_us)
+        if now_us > self._now_us:
+            self._now_us = now_us
         self._must_accept_proposals()
         size = self._uncommitted_bytes + len(data)
         if size > self.options.uncommitted_bytes_max and self._uncommitted_bytes:
@@ -549,7 +577,6 @@ class Raft:
         self._unstable.append(Entry(index, self.term, KIND_NORMAL, data))
         self.last_index = index
         self._last_term = self.term
-        self._sends_due = True
         return index
 
     def _must_accept_proposals(self) -> None:
@@ -570,12 +597,23 @@ class Raft:
 
     def _emit_leader_messages(self) -> None:
         """Emit the leader's pending messages. `ready()` calls this when the LogView holds the whole log."""
-        if self._sends_due:
+        if self._sends_due or self._unstable:
             self._sends_due = False
+            last = self.last_index
+            if (
+                self._now_us >= self._next_bulk_us
+                or self._transfer_to
+                or last > self._bulk_index + BULK_ENTRIES_MAX
+            ):
+                self._next_bulk_us, self._bulk_index = self._now_us + self.options.bulk_us, last
+                self.bulk_due_us = NEVER_US
             told = True
             for peer in self._peers:
-                told = self._emit_appends(peer) and told
-            if told:  # the appends carried the commit index to every peer
+                if peer.is_spare and self._bulk_index < peer.next <= last and peer.state is State.REPLICATE:
+                    self.bulk_due_us = self._next_bulk_us
+                else:
+                    told = self._emit_appends(peer) and told
+            if told:  # the appends carried the commit index to every peer, or will
                 self._commit_notice_us = NEVER_US
         if self._heartbeat_due:
             self._emit_heartbeats()
@@ -655,6 +693,7 @@ class Raft:
             peer.probe(index + 1)
         if peer.accepted(index):
             if index > self.commit:
+                self._commits_quickly = self._now_us - message.sent_us < self.options.gather_us
                 self._maybe_commit()
                 if self.role is not Role.LEADER:
                     return
@@ -701,6 +740,8 @@ class Raft:
         if index <= self.commit or not self._may_commit(index):
             return
         self.commit = index
+        for peer in self._peers:
+            peer.is_spare = peer.match < index
         notice_us = self._now_us + self.options.commit_notice_us
         if notice_us < self._commit_notice_us:
             self._commit_notice_us = notice_us
@@ -1111,6 +1152,8 @@ class Raft:
             if member != self.id
         }
         self._peers = list(self._progress.values())
+        for peer in self._peers:
+            peer.is_spare = False
         self._votes_self = self.id in self.config.electorate
         self._lease_us = None
 
@@ -1185,7 +1228,7 @@ class Raft:
         if self._outstanding:
             return False
         return bool(
-            self._unstable
+            (self._unstable and not (self._commits_quickly and self._gathers()))
             or self._messages
             or self._sends_due
             or self._heartbeat_due
@@ -1198,6 +1241,10 @@ class Raft:
             or self._soft != (self.term, self.role, self.leader)
         )
 
+    def _gathers(self) -> bool:
+        """Whether a leader's new proposals wait for the acknowledgement of earlier ones, or for the next heartbeat."""
+        return self.commit < self._unstable[0].index - 1 and self._uncommitted_bytes <= GATHER_BYTES_MAX
+
     def ready(self) -> Ready:
         """What the driver is to do next, in the order of the fields; it ends with `advance`."""
         if self._outstanding:
@@ -1207,7 +1254,8 @@ class Raft:
         self._sync_log()
         if self.role is Role.LEADER:
             self._emit_leader_messages()
-        self._emit_acks()
+        if self._ack or self._heartbeat_ack:
+            self._emit_acks()
         snapshot = self._restoring
         self._restore_handed = snapshot is not None
         entries = self._unstable
@@ -1217,16 +1265,13 @@ class Raft:
             self._persisting_index = self.last_index
         must_persist = bool(entries) or snapshot is not None or self._persisted != (self.term, self.vote)
         hard_state = self._take_hard_state() if must_persist else None
-        committed = self._handed_entries()
-        if committed:
-            self._handed = committed[-1].index
-            if self._uncommitted_bytes:
-                self._release_bytes(committed)
+        committed = self._hand_out(self.commit) if self._handed < self.commit else ()
         soft = (self.term, self.role, self.leader)
         soft_state = None
         if soft != self._soft:
             self._soft = soft
             soft_state = SoftState(*soft)
+        self._applies_later = bool(committed) or soft_state is not None
         messages, self._messages = self._messages, []
         snapshots_wanted, self._snapshots_wanted = self._snapshots_wanted, []
         return Ready(
@@ -1239,50 +1284,73 @@ class Raft:
             soft_state,
             snapshots_wanted,
             must_persist,
+            # A new term or vote comes with a change of roles, so without one they are durable.
+            sends_early=self.role is Role.LEADER and soft_state is None,
         )
 
-    def _handed_entries(self) -> Sequence[Entry]:
-        """The next committed entries for the driver to apply."""
-        if self._handed == self.commit or self._restoring is not None or self.uninitialized:
+    def has_committed(self) -> bool:
+        """Whether `take_committed` would return something."""
+        return (
+            self._handed < self.commit
+            and self._handed < self._durable_commit()
+            and self._soft == (self.term, Role.LEADER, self.id)
+            and self.role is Role.LEADER
+            and not self._applies_later
+        )
+
+    def take_committed(self) -> Sequence[Entry]:
+        """Hand out a leader's committed entries that are durable here, even while a Ready is outstanding. The driver
+        applies them at once, and calls `applied_to`."""
+        return self._hand_out(self._durable_commit()) if self.has_committed() else ()
+
+    def _durable_commit(self) -> int:
+        """Followers alone may commit an entry, but the leader applies it only once its own disk has it (B5)."""
+        return self.commit if self.commit < self.stable else self.stable
+
+    def _hand_out(self, last: int) -> Sequence[Entry]:
+        """Return the next committed entries up to `last` for the driver to apply."""
+        if self._restoring is not None or self.uninitialized:
             return ()
-        last = min(self.commit, self._handed + APPLY_ENTRIES_MAX)
-        entries = self.log.entries(self._handed + 1, last + 1, self.options.apply_bytes_max)
-        if not entries or entries[0].index != self._handed + 1:
-            raise InternalError(f"replica {self.id}: committed entry {self._handed + 1} is not in the log")
+        first = self._handed + 1
+        entries = self.log.entries(
+            first, min(last + 1, first + APPLY_ENTRIES_MAX), self.options.apply_bytes_max
+        )
+        if not entries or entries[0].index != first:
+            raise InternalError(f"replica {self.id}: committed entry {first} is not in the log")
+        self._handed = entries[-1].index
+        if (
+            self._uncommitted_bytes
+        ):  # committed proposals of this leadership no longer count against the limit
+            for entry in entries:
+                if entry.index > self._term_start and entry.kind == KIND_NORMAL:
+                    self._uncommitted_bytes -= len(entry.data)
         return entries
 
     def _take_hard_state(self) -> HardState:
         self._persisted = (self.term, self.vote)
         return HardState(self.term, self.vote, self.commit)
 
-    def _release_bytes(self, committed: Any) -> None:
-        """Committed proposals of this leadership no longer count against the limit."""
-        start = self._term_start
-        self._uncommitted_bytes -= sum(
-            len(entry.data) for entry in committed if entry.index > start and entry.kind == KIND_NORMAL
-        )
-
     def advance(self, number: int) -> None:
         """Finish the Ready with this number: it is durable and sent, and its committed entries were taken."""
         if not self._outstanding or number != self._ready_number:
             raise InternalError(f"advance({number}), but Ready {self._ready_number} is the last one")
-        self._outstanding = False
+        self._outstanding = self._applies_later = False
         if self._restore_handed:
             self._restore_handed = False
             self._restoring = None
-        self.applied_to(self._handed)
         if self._persisting_index > self.stable:
             self.stable = self._persisting_index
             if self.role is Role.LEADER:
                 self._maybe_commit()
         self._persisting_index = 0
-        if self.config.outgoing:
-            self._maybe_leave_joint()
+        self.applied_to(self._handed)
 
     def applied_to(self, index: int) -> None:
-        """The driver has applied everything up to `index` (for drivers that apply before they advance)."""
+        """The driver has applied everything up to `index`."""
         if self.applied < index <= self._handed:
             self.applied = index
+        if self.config.outgoing:
+            self._maybe_leave_joint()
 
     # -- status and checking  ----------------------------------------------------------------------------------------
 

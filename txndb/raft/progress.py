@@ -38,6 +38,7 @@ class Progress:
         "heard_us",
         "inflight",
         "inflight_bytes",
+        "is_spare",
         "match",
         "next",
         "probe_sent",
@@ -55,6 +56,8 @@ class Progress:
         self.inflight: deque[tuple[int, int, int]] = deque()
         """In REPLICATE, (last index, sent_us, bytes) of each unacknowledged append."""
         self.inflight_bytes = 0
+        self.is_spare = False
+        """Whether the last commit did not need this peer."""
         self.acked_us = -1
         """The latest send time that the peer has acknowledged. The lease is based on it."""
         self.active_us = now_us

@@ -266,7 +266,7 @@ class Ready(msgspec.Struct):
     snapshot: Snapshot | None
     """1. install, reset the log; then fsync all of the above when `must_persist`"""
     messages: list[Message]
-    """2. send, only when 1 is durable"""
+    """2. send, only when 1 is durable unless `sends_early`"""
     committed: Sequence[Entry]
     """3. apply, in order, each exactly once"""
     soft_state: SoftState | None
@@ -275,6 +275,8 @@ class Ready(msgspec.Struct):
     """5. send these a snapshot if the machine still `awaits_snapshot`, then call `report_snapshot`"""
     must_persist: bool
     """Whether step 1 has anything to persist."""
+    sends_early: bool = False
+    """Whether the messages may leave before step 1 is durable (B5)."""
 
 
 class LogView(Protocol):
@@ -310,6 +312,10 @@ class Options(msgspec.Struct, frozen=True):
     busy_us_max: int = limits.BUSY_US_MAX
     lease_drift_percent: int = limits.LEASE_DRIFT_PERCENT
     commit_notice_us: int = limits.COMMIT_NOTICE_US
+    gather_us: int = 0
+    """Proposals gather behind an append in flight if round trips are shorter than this."""
+    bulk_us: int = 0
+    """How often spare peers are sent entries; 0 is at once."""
     append_bytes_max: int = limits.APPEND_BYTES_MAX
     apply_bytes_max: int = limits.APPLY_BYTES_MAX
     inflight_appends_max: int = limits.INFLIGHT_APPENDS_MAX

@@ -57,6 +57,7 @@ from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
+RAFT_READY = RaftReady()
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
 
@@ -133,12 +134,13 @@ class Replica:
     def _peers_are_full(self) -> bool:
         """Whether most replicas have no room for data. A proposal would then never commit, nor would any after it."""
         full = self._room.full_peers
-        return bool(full) and not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
+        return not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
 
     def propose(self, command: Command) -> int:
         """Append a command to the log and return its index. Raises `NotLeader`, `ProposalDropped` or
         `DiskFullError`."""
-        if (self._peers_are_full() or not self._room.for_proposals) and brings_data(command):
+        room = self._room
+        if (not room.for_proposals or (room.full_peers and self._peers_are_full())) and brings_data(command):
             # Commands that end a running transaction must still get through.
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: no writes are taken until there is room again")
@@ -148,7 +150,7 @@ class Replica:
         if self.pace_bytes_per_s and self.leaseholder is not None and brings_data(command):
             pause_us = len(data) * 1_000_000 // self.pace_bytes_per_s
             self.leaseholder.writes_from_us = now_us + min(pause_us, PAUSE_US_MAX)
-        self.out.append(RaftReady())
+        self.out.append(RAFT_READY)
         return index
 
     def lease_valid(self) -> bool:
@@ -202,10 +204,8 @@ class Replica:
         """Step a Raft message from a peer."""
         if isinstance(message, TimeoutNow) and message.payload:
             self.handover = decode_handover(message.payload, message.term + 1)  # valid in that term only
-        slept = self.raft.quiesced
         self.raft.step(message, self._clock.source.monotonic_us())
-        if slept or self.raft.has_ready():  # its timers may run again
-            self.out.append(RaftReady())
+        self.out.append(RAFT_READY)
         if self.leaseholder is not None:
             self.leaseholder.on_lease()
 
@@ -217,7 +217,7 @@ class Replica:
         if self.raft.quiesced:
             self.idle_ticks = 0
             self.raft.unquiesce(now_us)
-            self.out.append(RaftReady())
+            self.out.append(RAFT_READY)
 
     def _maybe_quiesce(self) -> None:
         """Quiesce an idle range that is fully replicated: it stops its heartbeats, and then has no lease (L3)."""
@@ -225,7 +225,7 @@ class Replica:
         if leaseholder is not None and len(self.raft.config.voters) > 1 and leaseholder.is_at_rest():
             absent = [one for one in self.raft.config.members if node_of(one) in self._room.absent]
             if self.raft.quiesce(absent):
-                self.out.append(RaftReady())
+                self.out.append(RAFT_READY)
 
     def tick(self, now_us: int) -> None:
         """Time passed (monotonic)."""
@@ -235,7 +235,7 @@ class Replica:
         if self.raft.deadline_us <= now_us:
             self.raft.tick(now_us)
             if self.raft.has_ready():
-                self.out.append(RaftReady())
+                self.out.append(RAFT_READY)
 
     def on_time(self) -> None:
         """Handle a timer that `WakeIn` asked for."""
@@ -316,7 +316,7 @@ class Replica:
         """Stop serving, because the replica's data is deleted or now belongs to another replica."""
         self.raft.discard_state()
         self.forget_state()
-        self.out.append(RaftReady())
+        self.out.append(RAFT_READY)
 
     def forget_state(self) -> None:
         """Drop the state and the leaseholder, because the engine's data is about to be replaced."""
@@ -330,7 +330,7 @@ class Replica:
         try:
             self.raft.propose_config(config, self._clock.source.monotonic_us())
         finally:
-            self.out.append(RaftReady())  # the group has unquiesced in any case
+            self.out.append(RAFT_READY)  # the group has unquiesced in any case
 
     def _handover_payload(self) -> bytes:
         return self.leaseholder.freeze() if self.leaseholder is not None else b""
@@ -341,7 +341,7 @@ class Replica:
         if target is None or target == self.replica_id or target not in self.raft.config.voters:
             return api.Ok()
         self.raft.transfer(target, self._clock.source.monotonic_us(), leaseholder.freeze)
-        self.out.append(RaftReady())
+        self.out.append(RAFT_READY)
         return api.Ok()
 
     def _on_add_replica(self, leaseholder: Leaseholder, request: api.AddReplica) -> api.Response:

@@ -16,11 +16,14 @@ from txndb.errors import StoreError
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.limits import (
     APPEND_BYTES_MAX,
+    BULK_US,
     ELECTION_MAX_US,
     HEARTBEAT_MISSED_US,
+    HEARTBEAT_US,
     INFLIGHT_BYTES_MAX,
     LOG_TRUNCATE_BYTES_MIN,
 )
+from txndb.raft.core import GATHER_BYTES_MAX
 from txndb.raft.types import KIND_NORMAL, Append, AppendResponse, Entry, Heartbeat
 from txndb.ranges.command import OnePhaseCommand, OutcomeGcCommand
 from txndb.ranges.outputs import WakeIn
@@ -282,6 +285,62 @@ def test_a_follower_that_comes_back_is_not_sent_all_that_it_lacks_at_once(
         burst = [m.entries[0].index for m in world.sent if isinstance(m, Append) and m.to == THIRD]
         assert burst == list(range(held + 1, held + 1 + INFLIGHT_BYTES_MAX // APPEND_BYTES_MAX))
         world.sent.clear()
+
+
+# -- B5 --------------------------------------------------------------------------------------------------------
+
+
+def propose_and_turn(world: StoreWorld) -> int:
+    replica = world.store.slots[RangeId(1)].replica
+    world.store.propose(replica, plain())
+    world.turn()
+    return replica.raft.last_index
+
+
+def test_B5_a_leader_whose_disk_hangs_sends_once_and_applies_nothing() -> None:
+    world = StoreWorld(WHOLE)
+    lead(world)
+    world.sent.clear()
+    index = propose_and_turn(world)
+    assert [type(message) for message in world.sent] == [Append] and world.log_calls.waiting
+    for follower in (FIRST, THIRD):
+        world.step(1, AppendResponse(ME, follower, TERM, index, 0))
+    propose_and_turn(world)
+    for _ in range(2):
+        world.wait_us(HEARTBEAT_US)
+        world.store.tick()
+    world.turn()
+    assert len(world.sent) == 1 and world.applied(1) == index - 1
+
+    world.log_calls.finish()
+    world.turn()
+    assert world.applied(1) == index
+
+
+def test_a_committed_entry_does_not_wait_for_the_sync_of_a_later_one() -> None:
+    world = StoreWorld(WHOLE)
+    replica = lead(world)
+    index = propose_and_turn(world)
+    world.settle()
+    replica.raft.propose(bytes(GATHER_BYTES_MAX), world.loop.now_us)
+    world.store.mark(replica)
+    world.turn()
+    assert world.log_calls.waiting
+    world.step(1, AppendResponse(ME, FIRST, TERM, index, 0))
+    world.turn()
+    assert world.applied(1) == index
+
+
+def test_a_spare_follower_gets_its_entries_without_a_tick() -> None:
+    world = StoreWorld(WHOLE)
+    replica = lead(world)
+    world.step(1, AppendResponse(ME, THIRD, TERM, replica.raft.last_index, 0))
+    world.sent.clear()
+    propose_and_turn(world)
+    world.settle()
+    assert [message.to for message in world.sent] == [FIRST]
+    world.wait_us(BULK_US)
+    assert [message.to for message in world.sent] == [FIRST, THIRD]
 
 
 # -- P3 --------------------------------------------------------------------------------------------------------

@@ -4,10 +4,10 @@ The loop. Whatever a turn of the event loop brought – proposals, messages, tic
 `Ready` of each marked replica; those with something to persist go into one flush of the shared Raft log, in a worker,
 while the next turn collects the next flush (group commit). When the flush is durable their messages are sent and their
 committed entries applied (rule P1). One Ready per replica is outstanding at a time, so the order of a range never
-breaks.
+breaks. A leader sends its messages before the flush (B5), and applies what is durable whenever it is committed.
 
 Invariants:
-1. Nothing of a Ready is sent or applied before it is durable (P1).
+1. No entry is applied, and no message but a leader's is sent, before what it depends on is durable (P1, B5).
 2. A replica's creation is synced in the engine before any log record or message presumes it (P5).
 3. A log is truncated only below an index that is durable in the engine: applied read first, then synced, then cut (P3).
 4. No key belongs to two replicas here, including partial snapshots and replicas being created or destroyed (P5).
@@ -19,7 +19,7 @@ It knows ranges, not routing; `txndb.cluster.node` owns it and gives it the netw
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final, Protocol
 
@@ -33,7 +33,9 @@ from txndb.errors import CorruptionError, InternalError, StoreError, TxndbError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.limits import (
     APPLY_ENTRIES_MAX,
+    BULK_US,
     ELECTION_MAX_US,
+    GATHER_US,
     HEARTBEAT_MISSED_US,
     HEARTBEAT_US,
     LATE_STATISTICS_BYTES_MAX,
@@ -42,6 +44,7 @@ from txndb.limits import (
 from txndb.raft.core import Raft
 from txndb.raft.types import (
     KIND_NORMAL,
+    NEVER_US,
     AnyMessage,
     Append,
     Config,
@@ -97,6 +100,9 @@ class StoreNode(Protocol):
 
     def send(self, to: NodeId, item: Any) -> None:
         """Queue an item for a peer."""
+
+    def send_queued(self) -> None:
+        """Send the queued items now, rather than in the next turn of the loop."""
 
     def answer_remote(self, handle: Handle, response: api.Response) -> None:
         """Answer a peer's request."""
@@ -209,6 +215,7 @@ class Store:
         self._to_persist: list[tuple[Slot, Ready]] = []
         self._pump_due = False
         self._flushing = False
+        self._bulk_timer: asyncio.Handle | None = None
         self._flush_waiters: list[asyncio.Future[None]] = []
         self._unsynced_halves: dict[RangeId, RangeDescriptor] = {}
         """Right halves whose state is in the engine, not yet synced."""
@@ -309,6 +316,8 @@ class Store:
                 election_min_us=self._raft_options.election_min_us,
                 election_max_us=self._raft_options.election_max_us,
                 append_bytes_max=self._raft_options.append_bytes_max,
+                gather_us=GATHER_US,
+                bulk_us=BULK_US,
             ),
             log,
             HardState(term, ReplicaId(vote), commit),
@@ -608,29 +617,81 @@ class Store:
             if slot.replica.out:
                 self._process_outputs(slot)
 
-    def _pump(self) -> None:
-        self._pump_due = False
+    def _wake_for_bulk(self, due_us: int) -> None:
+        delay_us = max(due_us - self.clock.source.monotonic_us(), 1_000)
+        self._bulk_timer = self._loop.call_later(delay_us / 1e6, self._send_in_bulk)
+
+    def _send_in_bulk(self) -> None:
+        """Send spare followers what is due. It cannot wait for `tick`: if another has stalled, commits need them."""
+        self._bulk_timer = None
         if self._closed:
             return
-        while self._marked:
-            marked, self._marked = self._marked, []
-            for slot in marked:
-                slot.marked = False
-                if slot.outstanding is None and not slot.gone and slot.replica.raft.has_ready():
-                    self._take_ready(slot)
-        if not self._flushing and (self._to_persist or self._flush_waiters):
-            self._start_flush()
+        now_us, next_us = self.clock.source.monotonic_us(), NEVER_US
+        for slot in self.awake:
+            raft = slot.replica.raft
+            if raft.bulk_due_us <= now_us:
+                raft.tick(now_us)
+                self._mark(slot)
+            next_us = min(next_us, raft.bulk_due_us)
+        if next_us != NEVER_US:
+            self._wake_for_bulk(next_us)
 
-    def _take_ready(self, slot: Slot) -> None:
-        ready = slot.replica.raft.ready()
-        slot.outstanding = ready
+    def _pump(self) -> None:
+        self._pump_due = True  # what is marked meanwhile is taken here
+        while not self._closed:
+            if self._marked:
+                marked, self._marked = self._marked, []
+                for slot in marked:
+                    slot.marked = False
+                    self._serve(slot)
+                continue
+            self._owner.send_queued()
+            if self._flushing or not (self._to_persist or self._flush_waiters):
+                break
+            self._start_flush()
+        self._pump_due = False
+
+    def _serve(self, slot: Slot) -> None:
+        """Apply what a marked leader has committed, and take a replica's next Ready."""
+        raft = slot.replica.raft
+        if not slot.gone and (committed := raft.take_committed()):
+            if not self._apply(slot, committed):
+                return
+            raft.applied_to(committed[-1].index)
+        if slot.outstanding is not None or slot.gone or not raft.has_ready():
+            return
+        ready = slot.outstanding = raft.ready()
+        if self._bulk_timer is None and raft.bulk_due_us != NEVER_US:
+            self._wake_for_bulk(raft.bulk_due_us)
         if ready.snapshot is not None:
             self._owner.spawn(self._install(slot, ready), f"install r{slot.replica.range_id}")
         elif ready.must_persist:
             self._write_hard_state(slot, ready)
             self._to_persist.append((slot, ready))
+            if ready.sends_early:
+                self._send(slot, ready)
         else:
             self._finish(slot, ready)
+
+    def _send(self, slot: Slot, ready: Ready) -> None:
+        range_id, send = slot.replica.range_id, self._owner.send
+        for message in ready.messages:
+            send(node_of(message.to), RaftEnvelope(range_id, message))  # type: ignore[arg-type]
+        ready.messages = []
+
+    def _apply(self, slot: Slot, entries: Sequence[Entry]) -> bool:
+        """Apply entries, and return whether the node may go on."""
+        replica = slot.replica
+        if replica.state is not None:  # it may be uninitialized by now
+            try:
+                replica.apply(entries)
+            except (OSError, StoreError, CorruptionError) as error:
+                self.env.fatal(error)  # nothing may follow a step that failed half-way (P1)
+                return False
+            self.applied_count += len(entries)
+            if replica.out:
+                self._process_outputs(slot)
+        return True
 
     @staticmethod
     def _write_hard_state(slot: Slot, ready: Ready) -> None:
@@ -650,7 +711,16 @@ class Store:
         if self.recorder is not None:
             self.recorder.on_flush([slot.replica.range_id for slot, _ in batch])
         future = asyncio.ensure_future(self.env.log_io.run(pending.run))
-        future.add_done_callback(lambda done: self._on_flushed(done, pending, batch, waiters))
+        if future.done():
+            self._on_flushed(future, pending, batch, waiters)
+            return
+
+        def on_done(done: asyncio.Future[None]) -> None:
+            self._pump_due = True
+            self._on_flushed(done, pending, batch, waiters)
+            self._pump()
+
+        future.add_done_callback(on_done)
 
     def _on_flushed(
         self,
@@ -670,7 +740,6 @@ class Store:
         if self.recorder is not None:
             self.recorder.on_flushed()
         self._on_durable(batch, waiters)
-        self._pump()
 
     def _on_durable(self, batch: list[tuple[Slot, Ready]], waiters: list[asyncio.Future[None]]) -> None:
         for slot, ready in batch:
@@ -696,19 +765,11 @@ class Store:
             if replica.out:
                 self._process_outputs(slot)
         if ready.messages:
-            range_id = replica.range_id
-            send = self._owner.send
-            for message in ready.messages:
-                send(node_of(message.to), RaftEnvelope(range_id, message))  # type: ignore[arg-type]
-        if ready.committed and replica.state is not None:  # it may be uninitialized by now
-            try:
-                replica.apply(ready.committed)
-            except (OSError, StoreError, CorruptionError) as error:
-                self.env.fatal(error)  # nothing may follow a step that failed half-way (P1)
-                return
-            self.applied_count += len(ready.committed)
-            if replica.out:
-                self._process_outputs(slot)
+            self._send(slot, ready)
+            if ready.entries and ready.committed:
+                self._owner.send_queued()  # a follower's acknowledgement does not wait for it to apply
+        if ready.committed and not self._apply(slot, ready.committed):
+            return
         for to in ready.snapshots_wanted:
             if replica.raft.awaits_snapshot(to):  # another replica may have become leader during the flush
                 self._owner.start_snapshot(replica, to)

@@ -78,9 +78,10 @@ class Calls:
     def flush(self) -> None:
         """Send what is queued."""
         self._flush_due = False
-        outbox, self._outbox = self._outbox, {}
-        for node, items in outbox.items():
-            self._send_frame(node, items)
+        if self._outbox:
+            outbox, self._outbox = self._outbox, {}
+            for node, items in outbox.items():
+                self._send_frame(node, items)
 
     def _send_frame(self, node: NodeId, items: list[Any]) -> None:
         """Send the items in one frame, or in several if one would be so large that all might be dropped together."""

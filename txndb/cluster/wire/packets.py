@@ -3,7 +3,7 @@
     packet = body length u32 | CRC-32 of the body u32 | body        (little-endian)
     body   = (frame length u32 | frame)*
 
-Everything sent in one turn of the event loop is one packet: one checksum, one write, one wake-up at the peer. A packet
+A packet holds one frame, or those that were queued while the socket's buffer was full. A packet
 that does not match its checksum ends the connection, so a damaged frame is a lost frame: it never has an effect.
 
 Invariants:

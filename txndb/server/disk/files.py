@@ -1,6 +1,9 @@
 """The real disk: one directory's files through positioned system calls, an implementation of `storage.disk`.
 
 A file keeps one descriptor from `create` or `open` to `close` (rule P1). Errors are the system's `OSError`s.
+
+New files are opened with O_DSYNC, so that a flush is one system call. After each call the worker needs the GIL again,
+and waits up to a switch interval for it while the event loop is busy.
 """
 
 from __future__ import annotations
@@ -15,15 +18,16 @@ from typing import Final
 RESERVE_BYTES_MAX: Final = 1024**3
 """At most this much is reserved for the engine's compactions, because RocksDB rewrites no more at a time."""
 RESERVE_AGE_S_MAX: Final = 0.25
-"""The size of the engine's files is cached this long: every log flush checks free space, and there may be thousands of
-files."""
+"""The size of the engine's files is cached this long: the log checks free space whenever it grows, and there may be
+thousands of files."""
 
 
 class OsFile:
     """An open file."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, *, writes_through: bool = False) -> None:
         self._fd = descriptor
+        self._writes_through = writes_through
 
     def pwrite(self, data: bytes, offset: int) -> None:
         written = os.pwrite(self._fd, data, offset)
@@ -48,7 +52,8 @@ class OsFile:
         return os.fstat(self._fd).st_size
 
     def fdatasync(self) -> None:
-        os.fdatasync(self._fd)
+        if not self._writes_through:
+            os.fdatasync(self._fd)
 
     def close(self) -> None:
         os.close(self._fd)
@@ -71,7 +76,8 @@ class OsDisk:
             sync_directory(os.path.dirname(self._path))
 
     def create(self, name: str) -> OsFile:
-        return OsFile(os.open(self._join(name), os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_DSYNC
+        return OsFile(os.open(self._join(name), flags, 0o600), writes_through=True)
 
     def open(self, name: str) -> OsFile:
         return OsFile(os.open(self._join(name), os.O_RDWR | os.O_CLOEXEC))

@@ -1,7 +1,7 @@
 """Peer connections: one persistent outgoing connection to each other node, and the incoming ones.
 
 A lost outgoing connection is dialled again after a back-off that doubles from 50 ms to 1 s, or at once when that peer
-has just dialled this node. Frames that are queued in one turn of the loop are sent in one write.
+has just dialled this node. A frame is written at once, and queued only while the socket's buffer is full.
 
 Invariants:
 1. `Peer.send` never blocks and queues at most `PEER_QUEUE_BYTES_MAX` bytes. A frame that does not fit, or whose peer is
@@ -187,7 +187,6 @@ class Peer:
         self._connection: _Outgoing | None = None
         self._queue: list[bytes] = []
         self._queued_bytes = 0
-        self._flush_scheduled = False
         self._kick = asyncio.Event()
         self._last_failure = ""
         self._task = self._loop.create_task(self._run(), name=f"peer-{node}")
@@ -197,7 +196,7 @@ class Peer:
         return self._connection is not None
 
     def send(self, payload: bytes) -> None:
-        """Queue a frame for this turn's packet, or drop it (invariant 1)."""
+        """Send or queue a frame, or drop it (invariant 1)."""
         size = len(payload) + 4
         if (
             self._connection is None
@@ -208,9 +207,7 @@ class Peer:
             return
         self._queue.append(payload)
         self._queued_bytes += size
-        if not self._flush_scheduled:
-            self._flush_scheduled = True
-            self._loop.call_soon(self._flush)
+        self._flush()
 
     def reachable_us(self) -> int:
         """Return the age of the connection if the peer's machine acknowledges sent data, or else 0.
@@ -252,7 +249,6 @@ class Peer:
         await asyncio.gather(self._task, return_exceptions=True)
 
     def _flush(self) -> None:
-        self._flush_scheduled = False
         connection = self._connection
         # A transport closes before its protocol is notified, and refuses writes from then on.
         if connection is None or connection.transport is None or connection.transport.is_closing():

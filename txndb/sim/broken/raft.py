@@ -20,6 +20,15 @@ def _ready_without_fsync(raft: Raft) -> Ready:
     return ready
 
 
+def _ready_as_if_durable(raft: Raft) -> Ready:
+    """A leader counts itself, and applies, as soon as it has sent."""
+    ready = _ready(raft)
+    if ready.sends_early:
+        raft.stable = raft.last_index
+        raft._maybe_commit()
+    return ready
+
+
 def _forget_the_vote(raft: Raft) -> HardState:
     """Forget the vote and also the term, because the term alone would refuse a candidate that asks again."""
     raft._persisted = (raft.term, raft.vote)
@@ -40,6 +49,7 @@ def _lease_by_hope(raft: Raft) -> int:
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
+    "B5": [Variant(Raft, "ready", _ready_as_if_durable)],
     "ack-before-persist": [Variant(Raft, "ready", _ready_without_fsync)],
     "ack-before-replication": [Variant(Raft, "_durable_indexes", _count_the_farthest)],
     "append-unchecked": [Variant(Raft, "_holds", lambda raft, index, term: index <= raft.last_index)],

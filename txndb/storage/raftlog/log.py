@@ -57,6 +57,8 @@ from txndb.storage.raftlog.replica import RecordQueue, ReplicaLog
 RESERVE_NAME: Final = "reserve"
 FLOOR_CHECK_FLUSHES: Final = 64
 """After truncations, the floor is checked again at most once in this many flushes."""
+FILLS_PER_SEGMENT: Final = 64
+"""A segment grows in this many steps, by zeros that small flushes overwrite. Their syncs then write no metadata."""
 
 
 class Options:
@@ -83,7 +85,7 @@ class Options:
 class Segment:
     """An open or openable segment file."""
 
-    __slots__ = ("chain", "end", "file", "magic", "number")
+    __slots__ = ("chain", "end", "file", "filled", "magic", "number")
 
     def __init__(self, number: int, magic: bytes, chain: int) -> None:
         self.number = number
@@ -91,6 +93,8 @@ class Segment:
         self.chain = chain
         """The body CRC of the last flush, or the header's CRC: the seed of the next."""
         self.end = SEGMENT_HEADER_BYTES
+        self.filled = 0
+        """The length of the file, as far as this process has written it. Beyond `end` it holds zeros."""
         self.file: File | None = None
 
 
@@ -121,10 +125,13 @@ class PendingFlush:
         disk = log.disk
         segment = self.segment
         try:
-            log.make_room(len(self._data))
+            data = self._data
+            if self.end > segment.filled:
+                data += bytes(log.make_room(len(data)))
+                segment.filled = self._offset + len(data)
             if segment.file is None:
                 segment.file = disk.create(segment_name(segment.number))
-            segment.file.pwrite(self._data, self._offset)
+            segment.file.pwrite(data, self._offset)
             self._sync(segment.file)
             if self.begins_segment:
                 disk.sync_dir()
@@ -345,8 +352,11 @@ class RaftLog:
         data = b"".join((opening, header, body))
         pending = PendingFlush(self, number, segment, segment.end - len(opening), data)
         pending.chain, pending.count = chain, count
-        pending.unlink = [segment_name(n) for n in self._segments if n < self.floor] + self._obsolete_files
-        self._obsolete_files = []
+        if self._obsolete_files or next(iter(self._segments)) < self.floor:
+            pending.unlink = [
+                segment_name(n) for n in self._segments if n < self.floor
+            ] + self._obsolete_files
+            self._obsolete_files = []
         self._in_flight = pending
         return pending
 
@@ -363,8 +373,8 @@ class RaftLog:
         self.durable = pending.number
         self._attested = Position(segment.number, segment.end)
         self._unattested_records = pending.count > 0
-        for number in [n for n in self._segments if n < self.floor]:
-            dropped = self._segments.pop(number)
+        while (oldest := next(iter(self._segments))) < self.floor:
+            dropped = self._segments.pop(oldest)
             if dropped.file is not None:
                 dropped.file.close()
         for item in pending.caches:
@@ -473,12 +483,18 @@ class RaftLog:
         """Return whether entries from other leaders may be accepted and still leave room for the node to restart."""
         return self.disk.free_bytes() >= self._options.room_bytes_min // 2
 
-    def make_room(self, size: int) -> None:
-        """Give up the reserve when `size` bytes would not fit (in a worker)."""
-        if self._has_reserve and self.disk.free_bytes() < 2 * size:
+    def make_room(self, size: int) -> int:
+        """Give up the reserve when `size` more bytes would not fit, and return how many zeros to write after them (in a
+        worker)."""
+        if not self._has_reserve:
+            return 0
+        free, options = self.disk.free_bytes(), self._options
+        if free < 2 * size:
             self.disk.unlink(RESERVE_NAME)
             self.disk.sync_dir()
             self._has_reserve = False
+        fill = options.segment_bytes // FILLS_PER_SEGMENT
+        return fill if 8 * size < fill < free - options.room_bytes_min else 0
 
     def refill_reserve(self) -> None:
         """Set the reserve aside again when there is room (in a worker)."""
