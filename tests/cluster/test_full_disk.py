@@ -118,7 +118,8 @@ def test_a_full_follower_takes_only_a_bounded_amount_of_statistics(monkeypatch) 
     world.wait(3)
     leave(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
     world.wait(2)
-    free = world.hosts[full - 1].disk.free_bytes()
+    (slot,) = world.node(full).store.slots.values()
+    before = slot.log.log_bytes()
     for _ in range(10):
         world.at(leads, "ANALYZE t")
-    assert 45_000 < free - world.hosts[full - 1].disk.free_bytes() < 250_000
+    assert 45_000 < slot.log.log_bytes() - before < 250_000

@@ -133,7 +133,7 @@ CANARIES: Final = tuple(
         ("P4", "a snapshot is installed without a note in the log before", ("power_in_install",)),
         ("P5", "the right half of a split begins before the engine is durable", POWER),
         ("P6", "recovery does not sync the tail it found in the page cache", POWER),
-        ("B5", "a leader counts itself, and applies, before its own sync", POWER),
+        ("B5", "a leader counts itself, and applies, before its own sync", ("power_in_io",)),
         ("torn-tail", "recovery accepts a torn flush at the end of the log", POWER),
         (
             "vote-forgotten",

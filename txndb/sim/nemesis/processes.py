@@ -97,8 +97,14 @@ async def blackout(scene: Scene) -> None:
 
 
 async def power_in_io(scene: Scene) -> None:
-    """Power is lost in the middle of one of the next disk operations."""
-    await _power_lost_within(scene, scene.any_host(), 30)
+    """Power is lost in the middle of one of the next disk operations, or of a leader's slow flush, whose entries its
+    followers have by then (B5)."""
+    host = scene.busiest()
+    if host.env is not None and scene.rng.random() < 0.5:
+        host.env.workers[0].stall(scene.rng.randrange(50_000, 400_000))
+        await _power_lost_within(scene, host, 1)
+    else:
+        await _power_lost_within(scene, scene.any_host(), 30)
 
 
 async def _power_lost_within(scene: Scene, host: SimHost, operations: int) -> None:
