@@ -68,3 +68,8 @@ class Since:
     """One request may scan many spans."""
     COLUMN_PUSHDOWN: Final = 6
     """A scan's program may ask for single columns, and use CASE, COALESCE and some functions."""
+
+    LOCKS_WITH_COMMIT: Final = 7
+    """A 1PC or a prepare takes the locks that are free, and an attempt's locks can pass to its heir."""
+    PARALLEL_COMMITS: Final = 7
+    """An attempt is committed once all its prepares are applied (rule M8), and decisions are forgotten in bulk."""

@@ -12,6 +12,10 @@ it got with each span, and age=N.
     prepare NAME anchor=K k=v …            validate NAME at=N [K|A..B …]      default: everything read
     decide NAME anchor=K at=N K K …        (first and last key of each participant)
     resolve NAME at=N K … | recover NAME anchor=K | forget NAME anchor=K | release NAME | check NAME
+    onephase|prepare … [free=K,…] [absent=K,…]      with keys that it locks itself, and that must not exist
+    prepare … parallel=1 [listed=K,…] [after=N]     of a parallel commit
+    fence NAME K … | recover NAME anchor=K force=1 | forgetmany NAME …
+    bequeath NAME HEIR                     from now on HEIR names the tokens of NAME
     downgrade NAME NUMBER [shared=K,…] [freed=K,…]
     splitat KEY ID
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
@@ -170,7 +174,7 @@ def format_command(command: RangeCommand) -> str:
     for name, value in fields.items():
         if name in ("term", "generation", "right_replicas", "rows_max", "records_max"):
             continue
-        if name == "key" and not value:
+        if name in ("key", "parallel", "listed", "force") and not value:
             continue
         if name in ("at", "bound", "threshold", "before"):
             value = format_stamp(value)
@@ -180,8 +184,8 @@ def format_command(command: RangeCommand) -> str:
             value = value.attempt.rstrip(b".").decode()
         elif name == "writes":
             value = ",".join(f"{k.decode()}={'-' if v is None else v.decode()}" for k, v in value)
-        elif name == "participants":
-            value = ",".join(key.decode() for key in value)
+        elif name in ("participants", "listed", "attempts"):
+            value = ",".join(key.rstrip(b".").decode() for key in value)
         elif isinstance(value, bytes):
             value = value.decode()
         parts.append(f"{name}={value}")
@@ -209,6 +213,10 @@ def format_response(response: api.Response) -> str:
         case api.Outcome():
             at = f" at={format_stamp(response.at)}" if response.at else ""
             return f"outcome {STATUS[response.status]}{at}"
+        case api.Declined():
+            return "declined: " + ("a key exists" if response.exists else "busy")
+        case api.Undecided():
+            return "undecided " + ",".join(key.decode() for key in response.keys)
         case api.Resolved():
             return f"resolved {response.start.decode()}..{response.end.decode()}"
         case api.Wounded():
@@ -302,9 +310,13 @@ class RangeScript:
     def _writes(command: Command, *other: str) -> list[api.Write]:
         found: list[api.Write] = []
         for key, value in sorted(command.options.items()):
-            if key not in other:
+            if key not in (*other, "free", "absent"):
                 found.append((key.encode(), None if value == "-" else value.encode()))
         return found
+
+    @staticmethod
+    def _keys(command: Command, option: str) -> list[bytes]:
+        return [key.encode() for key in command.options.get(option, "").split(",") if key]
 
     # -- requests --------------------------------------------------------------------------------------------
 
@@ -346,17 +358,36 @@ class RangeScript:
             stamp(int(options.get("at", "0"))),
             stamp(int(options.get("before", "0"))),
             stamp(int(options.get("after", "1000000000"))),
+            self._keys(command, "free"),
+            self._keys(command, "absent"),
         )
         self._send(request)
 
     def _do_prepare(self, command: Command) -> None:
         _, txn, token = self._txn(command)
-        writes = self._writes(command, "at", "age", "anchor", "token", "staged")
+        writes = self._writes(
+            command, "at", "age", "anchor", "token", "staged", "parallel", "listed", "after"
+        )
         anchor = command.options["anchor"].encode()
         at = stamp(int(command.options.get("at", "0")))
-        locks: list[api.Span] = [(key, None) for key, _ in writes]
-        staged = "staged" in command.options
-        self._send(api.Prepare(txn, token, [] if staged else locks, writes, anchor, at, staged))
+        free, absent, listed = (self._keys(command, option) for option in ("free", "absent", "listed"))
+        staged, parallel = "staged" in command.options, "parallel" in command.options
+        locks: list[api.Span] = [] if staged else [(key, None) for key, _ in writes if key not in free]
+        after = stamp(int(command.options.get("after", "1000000000")))
+        self._send(
+            api.Prepare(txn, token, locks, writes, anchor, at, staged, free, absent, parallel, after, listed)
+        )
+
+    def _do_fence(self, command: Command) -> None:
+        self._send(api.Fence(self._txn(command)[1].attempt, [key.encode() for key in command.args[1:]]))
+
+    def _do_forgetmany(self, command: Command) -> None:
+        self._send(api.ForgetMany([make_txn(name, 1).attempt for name in command.args]))
+
+    def _do_bequeath(self, command: Command) -> None:
+        name, txn, token = self._txn(command)
+        self.spans[command.args[1]] = list(self.spans[name])
+        self._send(api.Bequeath(txn.attempt, token, b"a", make_txn(command.args[1], txn.age_ts)))
 
     def _do_bound(self, command: Command) -> None:
         _, txn, _ = self._txn(command)
@@ -403,7 +434,7 @@ class RangeScript:
 
     def _do_recover(self, command: Command) -> None:
         _, txn, _ = self._txn(command)
-        self._send(api.Recover(txn.attempt, command.options["anchor"].encode()))
+        self._send(api.Recover(txn.attempt, command.options["anchor"].encode(), "force" in command.options))
 
     def _do_forget(self, command: Command) -> None:
         _, txn, _ = self._txn(command)

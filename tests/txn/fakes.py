@@ -22,6 +22,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.state import UNBOUNDED
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.forgetting import Forgetter
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
 
@@ -195,6 +196,7 @@ class FakeGateway:
         for each in self.holders.ranges.values():
             cache.insert(each)
         self.sender = Sender(self.holders, cache, self.clock)
+        self.forgetter = Forgetter(self.sender, self.spawn)
         self.living: dict[bytes, Attempt] = {}
         self.background: list[asyncio.Task[Any]] = []
         self._counter = 0

@@ -78,6 +78,7 @@ from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.forgetting import Forgetter
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.tracing import CALL
@@ -104,6 +105,7 @@ class Node:
         self.calls = Calls(env.transport, env.time)
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
+        self.forgetter = Forgetter(self.sender, self.spawn)
         self.membership = Membership(self)
         self.live_peers: dict[NodeId, None] = {}
         self.introduced: dict[NodeId, None] = {}

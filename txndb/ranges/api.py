@@ -123,6 +123,11 @@ class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
     candidate: Timestamp
     not_before: Timestamp
     not_after: Timestamp
+    unlocked: list[bytes] = []
+    """The written keys that are not locked yet. Unless they can be locked at once, the answer is `Declined`. This and
+    `absent` need cluster version 7."""
+    absent: list[bytes] = []
+    """The written keys that must have no stored value. Otherwise the answer is `Declined`."""
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
@@ -137,6 +142,15 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     staged: bool = False
     """This is one of many parts. `FixBound` fixes b once all are prepared, so that no reader waits earlier. Since
     cluster version 2."""
+    unlocked: list[bytes] = []
+    """As in `OnePhase`. This and all later fields need cluster version 7."""
+    absent: list[bytes] = []
+    parallel: bool = False
+    """The attempt is committed once all its prepares are applied (rule M8)."""
+    not_after: Timestamp = Timestamp(0)
+    """In a parallel commit, the highest bound that may be fixed (rule D1)."""
+    listed: list[bytes] = []
+    """In the anchor's prepare of a parallel commit, every key that the attempt writes."""
 
 
 class Validate(msgspec.Struct, frozen=True, array_like=True, tag=7):
@@ -171,6 +185,9 @@ class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
     attempt: AttemptId
     anchor: bytes
+    force: bool = False
+    """Abort a parallel commit too, instead of answering `Undecided`: a fence has held, or the attempt's gateway asks
+    before it has answered its client (rule M8). Since cluster version 7."""
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=11):
@@ -290,6 +307,30 @@ class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
     key: bytes
 
 
+class Bequeath(msgspec.Struct, frozen=True, array_like=True, tag=25):
+    """When the attempt ends, pass its locks and its token on to `heir`. `key` only routes. This and all later requests
+    need cluster version 7."""
+
+    attempt: AttemptId
+    token: bytes
+    key: bytes
+    heir: TxnMeta
+
+
+class Fence(msgspec.Struct, frozen=True, array_like=True, tag=26):
+    """Answered by `Prepared` if all these keys of a parallel commit are prepared. Otherwise that is made impossible,
+    and the answer is `Fenced` (rule M8)."""
+
+    attempt: AttemptId
+    keys: list[bytes]
+
+
+class ForgetMany(msgspec.Struct, frozen=True, array_like=True, tag=27):
+    """`Forget` for those of the attempts that are anchored in this range."""
+
+    attempts: list[AttemptId]
+
+
 Request = (
     Get
     | Scan
@@ -315,6 +356,9 @@ Request = (
     | Freeze
     | Merge
     | Close
+    | Bequeath
+    | Fence
+    | ForgetMany
 )
 
 
@@ -329,6 +373,8 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     newest: Timestamp
     skipped: tuple[bytes, ...] = ()
     """The keys that SKIP_LOCKED left out. Their values are None."""
+    waited: bool = False
+    """The attempt has had to wait for a lock in this range."""
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -448,6 +494,24 @@ class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
     end: bytes
 
 
+class Declined(msgspec.Struct, frozen=True, array_like=True, tag=14):
+    """Answers a 1PC or a prepare whose locks are not free, or one of whose `absent` keys `exists`. Nothing was done,
+    but a late copy of the request may still succeed."""
+
+    exists: bool = False
+
+
+class Undecided(msgspec.Struct, frozen=True, array_like=True, tag=15):
+    """Answers `Recover` for a parallel commit, which is committed if all of `keys` are prepared (rule M8)."""
+
+    txn: TxnMeta
+    keys: list[bytes]
+
+
+class Fenced(msgspec.Struct, frozen=True, array_like=True, tag=16):
+    """Answers `Fence`: one of the keys is not prepared, and never will be."""
+
+
 Response = (
     Values
     | Rows
@@ -462,4 +526,7 @@ Response = (
     | Waiting
     | Description
     | BoundFixed
+    | Declined
+    | Undecided
+    | Fenced
 )

@@ -34,6 +34,10 @@ class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fal
     bound: Timestamp
     anchor: bytes
     writes: list[Write]
+    parallel: bool = False
+    """A fence on one of the keys refuses it (rule M8). This and `listed` need cluster version 7."""
+    listed: list[bytes] = []
+    """At the anchor of a parallel commit, every key that the attempt writes."""
 
 
 class DecideCommand(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -54,6 +58,8 @@ class AbortCommand(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False
     generation: int
     attempt: AttemptId
     anchor: bytes
+    force: bool = False
+    """Without this, a parallel commit that is prepared at its anchor stays (rule M8). Since cluster version 7."""
 
 
 class ResolveCommand(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
@@ -188,6 +194,23 @@ class ChecksumCommand(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=F
     generation: int
 
 
+class FenceCommand(msgspec.Struct, frozen=True, array_like=True, tag=30, gc=False):
+    """Unless the attempt has prepared `key`, make every later prepare of it fail (rule M8). Since cluster version 7."""
+
+    term: int
+    generation: int
+    attempt: AttemptId
+    key: bytes
+
+
+class ForgetManyCommand(msgspec.Struct, frozen=True, array_like=True, tag=31, gc=False):
+    """A `ForgetCommand` for each of the attempts. Since cluster version 7."""
+
+    term: int
+    generation: int
+    attempts: list[AttemptId]
+
+
 Command = (
     OnePhaseCommand
     | PrepareCommand
@@ -206,6 +229,8 @@ Command = (
     | SetMergeableCommand
     | CloseCommand
     | ChecksumCommand
+    | FenceCommand
+    | ForgetManyCommand
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -1,7 +1,7 @@
 """The leaseholder's side of a range: what a leader with a valid lease answers, for one term.
 
 A pure step machine: requests, applied effects and the passing of time in; proposals and an outbox (`ranges.outputs`)
-out. It implements the rules L1, L2, C2, C3, K1–K5, M1–M7, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named
+out. It implements the rules L1, L2, C2, C3, K1–K5, M1–M8, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named
 where it applies.
 
 A request is either answered at once, or parked with the reason it waits for (`ranges.waits`), and dispatched
@@ -21,7 +21,8 @@ term of leadership.
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
+from itertools import filterfalse, islice
+from operator import itemgetter
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -35,14 +36,16 @@ from txndb.limits import (
     GET_KEYS_MAX,
     HEARTBEAT_MISSED_US,
 )
-from txndb.ranges import api
+from txndb.ranges import api, commit_locks
 from txndb.ranges.command import (
     AbortCommand,
     CloseCommand,
     Command,
     DecideCommand,
+    FenceCommand,
     FixBoundCommand,
     ForgetCommand,
+    ForgetManyCommand,
     FreezeCommand,
     IngestCommand,
     MergeCommand,
@@ -89,6 +92,7 @@ _RANGE_ATTEMPT: Final = AttemptId(b"border")
 """The attempt id of proposals that concern the range itself."""
 
 Writing = OnePhaseCommand | PrepareCommand
+_key_of: Final = itemgetter(0)
 
 
 class Leadership(Protocol):
@@ -187,6 +191,9 @@ class Leaseholder:
             api.Freeze: self._on_freeze,
             api.Merge: self._on_merge,
             api.Close: self._on_close,
+            api.Bequeath: self._on_bequeath,
+            api.Fence: self._on_fence,
+            api.ForgetMany: self._on_forget_many,
         }
 
     def _completion_handlers(self) -> dict[type, Callable[[Proposal, Effect], None]]:
@@ -197,6 +204,8 @@ class Leaseholder:
             PrepareCommand: self._complete_prepare,
             ResolveCommand: self._complete_resolve,
             ForgetCommand: self._complete_plain,
+            ForgetManyCommand: self._complete_plain,
+            FenceCommand: self._complete_fence,
             SplitCommand: self._complete_plain,
             IngestCommand: self._complete_ingest,
             FixBoundCommand: self._complete_bound,
@@ -584,9 +593,9 @@ class Leaseholder:
         if not self._acquire(entry, items, handle, request):
             return None
         if not request.want_values:  # for a write: its bound will be above all versions here (M3, T4)
-            return api.Values(entry.token, [], Timestamp(0))
+            return api.Values(entry.token, [], Timestamp(0), (), entry.waited)
         found = gather(request.keys, NEWEST)
-        return api.ANSWER_TOO_LARGE if found is None else api.Values(entry.token, *found)
+        return api.ANSWER_TOO_LARGE if found is None else api.Values(entry.token, *found, (), entry.waited)
 
     def _get_skip_locked(self, request: api.Get, entry: LockEntry, handle: Handle) -> api.Response | None:
         """Lock and read those keys that no running transaction has locked in a conflicting mode."""
@@ -802,12 +811,12 @@ class Leaseholder:
             self.writes_from_us = 0
         return wait_us > 0
 
-    def _covered(self, entry: LockEntry, locks: list[api.Span], writes: list[api.Write]) -> bool:
+    def _covered(self, entry: LockEntry, locks: list[api.Span], written: list[bytes]) -> bool:
         """Whether the entry covers every span read, and holds every key to be written exclusively (R3, K2)."""
         for start, end in locks:
             if not entry.covers(start, end):
                 return False
-        return entry.holds_all_exclusive([key for key, _ in writes])
+        return entry.holds_all_exclusive(written)
 
     def _commit_checks(
         self, request: api.OnePhase | api.Prepare, candidate: Timestamp, kind: type[Writing], handle: Handle
@@ -818,8 +827,11 @@ class Leaseholder:
         moved = self._moved(keys) or self._moved_locks(request.locks)
         if moved is not None:
             return moved
-        entry = self.locks.find(request.txn.attempt, request.token)
-        if entry is None:
+        if request.unlocked and not request.token:
+            entry = self.locks.entries.get(request.txn.attempt) or self.locks.new_entry(request.txn)
+        elif (found := self.locks.find(request.txn.attempt, request.token)) is not None:
+            entry = found
+        else:
             return self._wounded(request.txn.attempt, "its locks were lost", request.anchor)
         if entry.resolved:  # a late duplicate: after a resolve it would be a write that no split sees (R4)
             return api.Wounded("its outcome is being resolved")
@@ -837,7 +849,14 @@ class Leaseholder:
             else:
                 self._waits.for_end_of(entry.attempt, handle, request)
             return None
-        if not self._covered(entry, request.locks, request.writes):
+        if another_part and isinstance(request, api.Prepare) and (request.parallel or request.unlocked):
+            return (
+                commit_locks.BUSY
+            )  # two ranges were merged, and the first part's bound does not hold for this one
+        locked = keys[: len(request.writes)]
+        if request.unlocked:
+            locked = list(filterfalse(set(request.unlocked).__contains__, locked))
+        if not self._covered(entry, request.locks, locked):
             return api.Wounded("its locks do not cover what it commits", request.anchor)
         if self._split is not None and self._cut() is not None:
             self._waits.for_split(handle, request)
@@ -847,7 +866,11 @@ class Leaseholder:
         if isinstance(request, api.Prepare) and request.staged:
             return entry, UNBOUNDED
         bound = self._bound(candidate)
-        return None if self._waits_for(bound, handle, request) else (entry, bound)
+        if self._waits_for(bound, handle, request):
+            return None
+        if request.unlocked or request.absent:
+            return commit_locks.decline(request, entry, self.locks, self.state) or (entry, bound)
+        return entry, bound
 
     def _on_one_phase(self, request: api.OnePhase, handle: Handle) -> api.Response | None:
         known = self._known_outcome(request.txn.attempt, request.anchor, handle)
@@ -869,7 +892,7 @@ class Leaseholder:
             request.anchor,
             request.writes,
         )
-        self._propose_entry(command, entry, bound, [key for key, _ in request.writes], handle)
+        self._propose_entry(command, entry, bound, request, handle)
         return None
 
     def _on_prepare(self, request: api.Prepare, handle: Handle) -> api.Response | None:
@@ -886,6 +909,8 @@ class Leaseholder:
         if not isinstance(checked, tuple):
             return checked
         entry, bound = checked
+        if request.parallel and self._is_past_lease(request, bound):
+            return api.Wounded("its catalog lease ended before its commit timestamp", request.anchor)
         command = PrepareCommand(
             self.term,
             self.state.descriptor.generation,
@@ -893,9 +918,16 @@ class Leaseholder:
             bound,
             request.anchor,
             request.writes,
+            request.parallel,
+            request.listed,
         )
-        self._propose_entry(command, entry, bound, [key for key, _ in request.writes], handle)
+        self._propose_entry(command, entry, bound, request, handle)
         return None
+
+    @staticmethod
+    def _is_past_lease(request: api.Prepare, bound: Timestamp) -> bool:
+        """Whether the bound passes the catalog lease. It may become c, which nobody checks afterwards (M8, D1)."""
+        return bound > request.not_after
 
     def _on_bound(self, request: api.FixBound, handle: Handle) -> api.Response | None:
         """Fix the bound once all parts are staged. From now on, readers above b wait for them (M3)."""
@@ -970,15 +1002,23 @@ class Leaseholder:
         return None
 
     def _propose_entry(
-        self, command: Command, entry: LockEntry, bound: Timestamp, keys: list[bytes], handle: Handle
+        self,
+        command: Writing,
+        entry: LockEntry,
+        bound: Timestamp,
+        request: api.OnePhase | api.Prepare,
+        handle: Handle,
     ) -> None:
         """Propose the writes of an entry, which counts as prepared from here on (C3)."""
         self._propose(command, entry.attempt, entry, handle)
-        # A cancelled statement may still wait for a lock.
-        self._withdraw(entry, api.Wounded("its commit has begun"))
         entry.state = EntryState.PROPOSED
         entry.bound = entry.bound or bound  # the first part's bound is the lowest
-        entry.writes.update(dict.fromkeys(keys))
+        entry.writes.update(dict.fromkeys(map(_key_of, request.writes)))
+        if request.unlocked:
+            self.locks.take(entry, request.unlocked)
+            entry.heard_us = entry.heard_us or self.clock.source.monotonic_us()
+        if entry.waited:  # a cancelled statement may still wait for a lock
+            self._withdraw(entry, api.Wounded("its commit has begun"))
 
     def _propose(
         self, command: Command, attempt: AttemptId, entry: LockEntry | None, handle: Handle | None
@@ -1070,8 +1110,42 @@ class Leaseholder:
             return api.Outcome(
                 api.UNKNOWN_TOO_OLD, Timestamp(0), []
             )  # its record may have been collected (M6)
-        command = AbortCommand(self.term, self.state.descriptor.generation, request.attempt, request.anchor)
+        if not request.force and (prepared := self.state.undecided(request.attempt)) is not None:
+            return api.Undecided(prepared.txn, prepared.listed)
+        generation = self.state.descriptor.generation
+        command = AbortCommand(self.term, generation, request.attempt, request.anchor, request.force)
         self._propose(command, request.attempt, self.locks.entries.get(request.attempt), handle)
+        return None
+
+    def _on_fence(self, request: api.Fence, handle: Handle) -> api.Response | None:
+        moved = self._moved(request.keys)
+        if moved is not None:
+            return moved
+        attempt = request.attempt
+        if attempt in self._by_attempt:
+            self._waits.for_end_of(attempt, handle, request)
+            return None
+        missing = self.state.unprepared(attempt, request.keys)
+        if not missing:
+            return api.Prepared(self.state.prepares[attempt].bound)
+        command = FenceCommand(self.term, self.state.descriptor.generation, attempt, missing[0])
+        self._propose(command, attempt, None, handle)
+        return None
+
+    def _on_bequeath(self, request: api.Bequeath, handle: Handle) -> api.Response | None:
+        """Never refuse: an heir that gets nothing finds its token unknown (K1)."""
+        entry = self.locks.find(request.attempt, request.token)
+        if entry is not None:
+            entry.heir = request.heir
+            entry.asked_us, entry.heard_us = 0, self.clock.source.monotonic_us()
+        return api.Ok()
+
+    def _on_forget_many(self, request: api.ForgetMany, handle: Handle) -> api.Response | None:
+        attempts = list(filter(self.state.decisions.__contains__, request.attempts))
+        if not attempts:
+            return api.Ok()
+        command = ForgetManyCommand(self.term, self.state.descriptor.generation, attempts)
+        self._propose(command, _RANGE_ATTEMPT, None, handle)
         return None
 
     def _on_forget(self, request: api.Forget, handle: Handle) -> api.Response | None:
@@ -1274,9 +1348,10 @@ class Leaseholder:
 
     def _complete_outcome(self, proposal: Proposal, effect: Effect) -> None:
         """Complete a 1PC, a decision or an abort: report the recorded outcome after commit wait (T3)."""
-        entry = proposal.entry
-        if entry is not None and self.locks.entries.get(entry.attempt) is not entry:
-            entry = self.locks.entries.get(entry.attempt)
+        if effect.verdict is Verdict.PREPARED:  # asked again, the anchor answers `Undecided` (M8)
+            self._answer_all(proposal.handles, api.Moved([]))
+            return
+        entry = proposal.entry and self.locks.entries.get(proposal.attempt)
         record = effect.outcome
         if record is None:  # too old, or no prepare record any more
             if entry is not None and entry.state is EntryState.PROPOSED:
@@ -1314,6 +1389,10 @@ class Leaseholder:
             entry.state = EntryState.PREPARED
         assert isinstance(proposal.command, PrepareCommand)
         self._answer_all(proposal.handles, api.Prepared(proposal.command.bound))
+
+    def _complete_fence(self, proposal: Proposal, effect: Effect) -> None:
+        held = effect.verdict is Verdict.APPLIED
+        self._answer_all(proposal.handles, api.Fenced() if held else api.Moved([]))
 
     def _complete_ingest(self, proposal: Proposal, effect: Effect) -> None:
         assert isinstance(proposal.command, IngestCommand)

@@ -80,6 +80,7 @@ class LockEntry:
         "decided",
         "downgrade_number",
         "heard_us",
+        "heir",
         "no_wound",
         "points",
         "resolved",
@@ -87,6 +88,7 @@ class LockEntry:
         "state",
         "token",
         "txn",
+        "waited",
         "writes",
     )
 
@@ -111,6 +113,10 @@ class LockEntry:
         self.heard_us = 0
         """When the gateway was last known to hold this attempt (monotonic)."""
         self.no_wound = False
+        self.waited = False
+        """Whether one of its requests has been queued."""
+        self.heir: TxnMeta | None = None
+        """The attempt that gets its locks when it ends."""
         self.downgrade_number: int | None = None
         """The number of its last `DowngradeLocks`. None in a transferred entry, which downgrades nothing any more."""
 
@@ -221,8 +227,13 @@ class LockTable:
                 return entry
             return None
         if entry is None:
-            entry = self.entries[txn.attempt] = LockEntry(txn, self._new_token())
-            entry.downgrade_number = 0
+            entry = self.entries[txn.attempt] = self.new_entry(txn)
+        return entry
+
+    def new_entry(self, txn: TxnMeta) -> LockEntry:
+        """Make an entry that is not in the table yet."""
+        entry = LockEntry(txn, self._new_token())
+        entry.downgrade_number = 0
         return entry
 
     def find(self, attempt: bytes, token: bytes) -> LockEntry | None:
@@ -256,9 +267,23 @@ class LockTable:
             self._grant(entry, missing)
         else:
             insort(self._waiters, request)
+            entry.waited = True
         if len(self.wounded) != wounded_before:
             self.pump()
         return not blocked
+
+    def can_take(self, entry: LockEntry, keys: list[bytes]) -> bool:
+        """Whether the entry can lock these keys EXCLUSIVE without waiting for another or wounding it."""
+        if not (self._waiters or self._span_holders[SHARED] or self._span_holders[EXCLUSIVE]):
+            if self._points.keys().isdisjoint(keys):
+                return True
+        request = Waiter(entry, self._missing(entry, [(key, None, EXCLUSIVE) for key in keys]), None)
+        return all(holder is entry for holder, _ in self._holders(request)) and not self._older_waits(request)
+
+    def take(self, entry: LockEntry, keys: list[bytes]) -> None:
+        """Lock keys of which `can_take` has just said that they are free. The entry may be new."""
+        self.entries[entry.attempt] = entry
+        self._grant(entry, [(key, None, EXCLUSIVE) for key in keys])
 
     def _older_waits(self, request: Waiter) -> bool:
         """Whether an older conflicting waiter must go first (K3)."""
@@ -372,10 +397,18 @@ class LockTable:
     # -- letting go ----------------------------------------------------------------------------------------
 
     def release(self, entry: LockEntry) -> None:
-        """Drop an entry with all its locks, and grant the waiters that can proceed."""
+        """Drop an entry with all its locks, and grant the waiters that can proceed. If it has an heir, that gets the
+        locks and the token instead, so the locks are held without a gap."""
         if self.entries.get(entry.attempt) is not entry:
             return
+        heir = None
+        if entry.heir is not None and not entry.resolved and entry.heir.attempt not in self.entries:
+            heir = LockEntry(entry.heir, entry.token)
+            heir.points, heir.spans = entry.points, entry.spans
+            heir.no_wound, heir.heard_us = entry.no_wound, entry.heard_us
         self._remove(entry)
+        if heir is not None:
+            self.adopt(heir)
         self.pump()
 
     def wound(self, entry: LockEntry, winner: LockEntry, key: bytes) -> None:

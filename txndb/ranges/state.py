@@ -34,8 +34,10 @@ from txndb.ranges.command import (
     CloseCommand,
     Command,
     DecideCommand,
+    FenceCommand,
     FixBoundCommand,
     ForgetCommand,
+    ForgetManyCommand,
     FreezeCommand,
     GcCommand,
     IngestCommand,
@@ -84,16 +86,25 @@ class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     writes: list[Write]
 
 
+class ListingPrepareRecord(PrepareRecord, frozen=True, array_like=True, gc=False):
+    """The anchor's record of a parallel commit (rule M8). Other records lack the field, so that replicas of different
+    releases store the same bytes."""
+
+    listed: list[bytes] = []
+
+
 class PreparedAttempt:
     """An attempt's prepare record in memory: the parts it was prepared in, each a record of its own in the engine."""
 
-    __slots__ = ("anchor", "bound", "is_complete", "parts", "txn")
+    __slots__ = ("anchor", "bound", "is_complete", "listed", "parts", "txn")
 
-    def __init__(self, record: PrepareRecord) -> None:
+    def __init__(self, record: ListingPrepareRecord | PrepareCommand) -> None:
         self.txn = record.txn
         self.bound = record.bound
         """The bound of the first part. Readers at or above it wait (M3)."""
         self.anchor = record.anchor
+        self.listed = record.listed
+        """At the anchor of a parallel commit, every key that the attempt writes (M8)."""
         self.is_complete = False
         """Whether the bound was fixed after all parts: there is a record of it, and no further part comes."""
         self.parts: dict[int, Sequence[Write]] = {}
@@ -138,6 +149,8 @@ class PreparedAttempt:
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
         """The engine's record of one part."""
+        if self.listed:
+            return ListingPrepareRecord(self.txn, self.bound, self.anchor, list(writes), self.listed)
         return PrepareRecord(self.txn, self.bound, self.anchor, list(writes))
 
 
@@ -195,6 +208,8 @@ class Verdict(enum.IntEnum):
     NO_RECORD = 5
     NO_NEIGHBOUR = 6
     """A merge found no frozen range here: this replica cannot go on without a snapshot."""
+    PREPARED = 7
+    """An abort or a fence did nothing, because a parallel commit is prepared here (rule M8)."""
 
 
 class Effect(msgspec.Struct, frozen=True, gc=False):
@@ -220,7 +235,7 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_outcome = msgspec.msgpack.Decoder(OutcomeRecord).decode
-_decode_prepare = msgspec.msgpack.Decoder(PrepareRecord).decode
+_decode_prepare = msgspec.msgpack.Decoder(ListingPrepareRecord).decode
 _decode_decision = msgspec.msgpack.Decoder(DecisionRecord).decode
 _decode_applied = msgspec.msgpack.Decoder(Applied).decode
 _decode_settings = msgspec.msgpack.Decoder(RangeSettings).decode
@@ -269,6 +284,8 @@ class RangeState:
             AbortCommand: self._on_abort,
             ResolveCommand: self._on_resolve,
             ForgetCommand: self._on_forget,
+            ForgetManyCommand: self._on_forget_many,
+            FenceCommand: self._on_fence,
             SplitCommand: self._on_split,
             GcCommand: self._on_gc,
             OutcomeGcCommand: self._on_outcome_gc,
@@ -453,22 +470,54 @@ class RangeState:
 
     def _on_prepare(self, batch: WriteBatch, entry: Entry, command: PrepareCommand) -> Effect:
         attempt = command.txn.attempt
-        if self.descriptor.contains(command.anchor):
-            existing = self.outcome(attempt, command.anchor)
-            if existing is not None:
-                return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
+        existing = self._outcome_against(command)
+        if existing is not None:
+            return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
         if self.too_old(attempt):
             return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
         prepared = self.prepares.get(attempt)
         if prepared is None:
-            record = PrepareRecord(command.txn, command.bound, command.anchor, command.writes)
-            prepared = self.prepares[attempt] = PreparedAttempt(record)
-        missing = prepared.missing(command.writes)
+            prepared = self.prepares[attempt] = PreparedAttempt(command)
+            missing, number = command.writes, 0
+        else:
+            missing = prepared.missing(command.writes)
+            number = max(prepared.parts) + 1  # derived from stored parts, as after a restart
         if missing:
-            number = max(prepared.parts, default=-1) + 1  # derived from stored parts, as after a restart
             prepared.add(number, missing)
             self._put_part(batch, self.range_id, prepared, number)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _outcome_against(self, command: PrepareCommand) -> OutcomeRecord | None:
+        """Return the outcome at the anchor, or the fence at a written key, that refuses a prepare."""
+        attempt = command.txn.attempt
+        if not command.parallel:
+            return self.outcome(attempt, command.anchor) if self.descriptor.contains(command.anchor) else None
+        for key, _ in command.writes:
+            found = self.outcome(attempt, key)
+            if found is not None:
+                return found
+        return None
+
+    def unprepared(self, attempt: AttemptId, wanted: list[bytes]) -> list[bytes]:
+        """Return those of the keys that the attempt has not prepared here."""
+        prepared = self.prepares.get(attempt)
+        held = {key for key, _ in prepared.writes} if prepared is not None else ()
+        return [key for key in wanted if key not in held]
+
+    def _on_fence(self, batch: WriteBatch, entry: Entry, command: FenceCommand) -> Effect:
+        """A fence is stored as an ABORTED outcome under the fenced key. So it follows the key through splits and
+        merges, and is collected only when `outcome_gc_ts` refuses the prepare instead (M8)."""
+        attempt, key = command.attempt, command.key
+        if not self.unprepared(attempt, [key]):
+            return Effect(entry.index, entry.term, command, Verdict.PREPARED)
+        if not self.too_old(attempt) and self.outcome(attempt, key) is None:
+            self._put_outcome(batch, attempt, key, OutcomeRecord(ABORTED, Timestamp(0), []))
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:
+        """Return the anchor's record of a parallel commit, whose client may already know that it committed (M8)."""
+        prepared = self.prepares.get(attempt)
+        return prepared if prepared is not None and prepared.listed else None
 
     def _on_ingest(self, batch: WriteBatch, entry: Entry, command: IngestCommand) -> Effect:
         if command.versions and command.at <= self.gc_threshold:
@@ -515,6 +564,8 @@ class RangeState:
             return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
         if self.too_old(command.attempt) and command.attempt not in self.prepares:
             return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
+        if not command.force and self.undecided(command.attempt) is not None:
+            return Effect(entry.index, entry.term, command, Verdict.PREPARED)
         # An attempt that is still prepared at its anchor is undecided, however old, and cannot be decided without that
         # record (M6).
         record = OutcomeRecord(ABORTED, Timestamp(0), [])
@@ -549,6 +600,14 @@ class RangeState:
             self._put_outcome(batch, command.attempt, command.anchor, settled)
         if self.decisions.pop(command.attempt, None) is not None:
             batch.delete(keys.decision_key(self.range_id, command.attempt))
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _on_forget_many(self, batch: WriteBatch, entry: Entry, command: ForgetManyCommand) -> Effect:
+        for attempt in command.attempts:
+            decision = self.decisions.pop(attempt, None)
+            if decision is not None:
+                self._put_outcome(batch, attempt, decision.anchor, OutcomeRecord(COMMITTED, decision.at, []))
+                batch.delete(keys.decision_key(self.range_id, attempt))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_split(self, batch: WriteBatch, entry: Entry, command: SplitCommand) -> Effect:

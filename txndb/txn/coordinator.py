@@ -23,14 +23,13 @@ import sys
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from txndb.errors import (
     AnswerTooLargeError,
-    KeyExistsError,
     LimitError,
     LockTimeoutError,
     RetryError,
@@ -46,7 +45,7 @@ from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn import optimistic_scan
 from txndb.txn.api import Claim, KeyValue, Lock, LockMark, ScanOptions, Span, SpanBatch, Validity
-from txndb.txn.commit import Commit
+from txndb.txn.commit import Commit, key_exists
 from txndb.txn.gateway import Gateway, must_be_bounded
 from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 from txndb.txn.multispan import MultiSpanScan, one_by_one
@@ -312,6 +311,7 @@ class Transaction(Reads):
         self.writes: dict[bytes, bytes | None] = {}
         self.absent: list[bytes] = []
         """The keys that must have no stored value at the commit."""
+        self.contended = b""
         self._write_bytes = 0
         self._undo: list[tuple[bytes, bytes | None, bool]] | None = None
         """The buffer's previous content for each write, from the first savepoint on."""
@@ -567,6 +567,17 @@ class Transaction(Reads):
         """Commit only if these keys have no stored value."""
         self.absent += keys
 
+    async def check_absent(self, keys: list[bytes]) -> None:
+        """Lock keys EXCLUSIVE, and raise `KeyExistsError` if one has a stored value."""
+        stored: dict[bytes, bytes | None] = {}
+        await self._lock_points(keys, Lock.EXCLUSIVE, stored)
+        if any(value is not None for value in stored.values()):
+            raise key_exists()
+
+    def unlocked(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return those of the keys that are not known to be locked EXCLUSIVE."""
+        return list(filterfalse(self._exclusive.__contains__, keys))
+
     async def _claim_ties(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
         """Lock for FOR KEY SHARE. The rows stay unlocked, so a second read checks that they are unchanged."""
         claims = await self.claim([tie_of(key) for key in keys], Lock.SHARED, since)
@@ -675,6 +686,8 @@ class Transaction(Reads):
                 held = rows if values is not None else {part[0]: None, part[-1]: None}
                 self._remember(descriptor, response.token, [(key, None) for key in held])
                 self._note(part, mode)
+                if response.waited:
+                    self.contended = part[0]
                 if values is not None:
                     self._found(response.newest)
                     values.update(zip(part, response.values, strict=True))
@@ -1043,6 +1056,29 @@ class Transaction(Reads):
             [self._sender.send(key, api.Release(self.meta, token, key), deadline_us) for key, token in held]
         )
 
+    async def bequeath(self) -> api.TxnMeta:
+        """Make the id of another attempt, and name it the heir wherever this one holds locks."""
+        gateway, deadline_us = self._gateway, self._sender.deadline_us()
+        attempt = make_attempt_id(
+            gateway.clock.now(), gateway.node, gateway.incarnation, gateway.next_counter()
+        )
+        heir = replace(self.meta, attempt=attempt)
+        held = [(spans[0][0], token) for _, token, spans in await self.by_token(self.spans, deadline_us)]
+        await gather(
+            [
+                self._sender.send(key, api.Bequeath(self.attempt, token, key, heir), deadline_us)
+                for key, token in held
+            ]
+        )
+        return heir
+
+    def become(self, heir: api.TxnMeta) -> None:
+        """Go on as the heir, after this attempt was aborted. Tokens stay valid where the locks have passed to it."""
+        self._gateway.unregister(self)
+        self.meta, self.attempt, self.sealed = heir, heir.attempt, False
+        self._gateway.register(self)
+        self._tokens.clear()  # an entry without locks has no heir
+
     async def _release_unanswered(self, deadline_us: int) -> None:
         for key in self._unanswered:
             await self._sender.send(key, api.Release(self.meta, Token(b""), key), deadline_us)
@@ -1050,12 +1086,7 @@ class Transaction(Reads):
     async def commit(self) -> Timestamp:
         """Commit; c, or 0 if nothing was written. Errors as `txndb.txn.api.Txn.commit`."""
         self._check_not_wounded()
-        if self.absent:
-            stored: dict[bytes, bytes | None] = {}
-            await self._lock_points(self.absent, Lock.EXCLUSIVE, stored)
-            if any(value is not None for value in stored.values()):
-                raise KeyExistsError("a key that was expected to be absent exists")
-        if not (self.spans or self.writes or self.passed):
+        if not (self.spans or self.writes or self.passed or self.absent):
             if (
                 self._gateway.clock.latest() > self.not_after
             ):  # the catalog objects that it bound may have changed since (D1)

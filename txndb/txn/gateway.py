@@ -13,6 +13,7 @@ from txndb.limits import NodeLimits
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import ProgramCompiler
+from txndb.txn.forgetting import Forgetter
 from txndb.txn.optimistic_scan import OptimisticPage
 from txndb.txn.routing import Sender
 
@@ -25,6 +26,10 @@ class Attempt(Protocol):
     spans: list[tuple[bytes, bytes | None, Token]]
     """Everything read or locked, each with the token it was locked under (K1)."""
     writes: dict[bytes, bytes | None]
+    absent: list[bytes]
+    """The keys that must have no stored value at the commit."""
+    contended: bytes
+    """The last key whose lock it had to wait for, if any."""
     newest: Timestamp
     """The newest version read or overwritten (T5)."""
     not_before: Timestamp
@@ -32,7 +37,7 @@ class Attempt(Protocol):
     passed: list[OptimisticPage]
     """The pages that it has read without a lock on the span."""
     sealed: bool
-    """Whether the 1PC or the decision was sent."""
+    """Whether a request was sent that may commit it: the 1PC, the decision, or a prepare of a parallel commit."""
     finishing: asyncio.Task[Any] | None
     """The task that releases its locks after it has ended."""
 
@@ -51,6 +56,18 @@ class Attempt(Protocol):
 
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE."""
+
+    def unlocked(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return those of the keys that are not known to be locked EXCLUSIVE."""
+
+    async def check_absent(self, keys: list[bytes]) -> None:
+        """Lock keys EXCLUSIVE, and raise `KeyExistsError` if one has a stored value."""
+
+    async def bequeath(self) -> api.TxnMeta:
+        """Make the id of another attempt, and name it the heir wherever this one holds locks."""
+
+    def become(self, heir: api.TxnMeta) -> None:
+        """Go on as the heir, after this attempt was aborted."""
 
     async def rollback(self) -> None:
         """Drop the attempt and its locks."""
@@ -91,6 +108,7 @@ class Gateway(Protocol):
     incarnation: int
     clock: Clock
     sender: Sender
+    forgetter: Forgetter
     compile_program: ProgramCompiler
     limits: NodeLimits
     """How large a transaction may be, and how long it waits for a lock unless it says otherwise."""

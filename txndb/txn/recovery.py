@@ -1,6 +1,6 @@
 """Resolves the participants of a decided attempt, and finds the outcome of an undecided one.
 
-Used by the coordinator after its own decisions, and by a node for attempts whose gateway is gone (rules M5–M7, R3, R5).
+Used by the coordinator after its own decisions, and by a node for attempts whose gateway is gone (rules M5–M8, R3, R5).
 A decided transaction is followed by key, never by range id: each answer names the interval it was applied to, and the
 walk goes on until the intervals cover every span.
 """
@@ -8,6 +8,7 @@ walk goes on until the intervals cover every span.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -84,17 +85,43 @@ async def resolve(
     await gather([walk(part, covered, ask) for part in ranges.values()])
 
 
-async def ask_outcome(sender: Sender, attempt: AttemptId, anchor: bytes, deadline_us: int) -> api.Outcome:
-    """The attempt's definite outcome: the recorded one, or ABORTED, recorded now (M7).
+async def ask_outcome(
+    sender: Sender, attempt: AttemptId, anchor: bytes, deadline_us: int, *, force: bool = False
+) -> api.Outcome:
+    """The attempt's definite outcome: the recorded one, or one that is recorded now (M7). That is ABORTED, except for a
+    parallel commit whose keys are all prepared. With `force` it is ABORTED even then (M8).
 
     Raises `UnavailableError` when no quorum answers before the deadline.
     """
     while True:
-        response = await sender.send(anchor, api.Recover(attempt, anchor), deadline_us)
+        response = await sender.send(anchor, api.Recover(attempt, anchor, force), deadline_us)
+        if isinstance(response, api.Undecided):
+            at = await fence(sender, attempt, response.keys, deadline_us)
+            if at is None:
+                force = True
+                continue
+            decide = api.Decide(response.txn, anchor, at, flatten([(key, key) for key in response.keys]))
+            response = await sender.send(anchor, decide, deadline_us)
         if isinstance(response, api.Outcome):
             return response
         if not isinstance(response, api.Moved):
             raise UnavailableError(f"the anchor answered {type(response).__name__} to an outcome query")
+
+
+async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_us: int) -> Timestamp | None:
+    """Return the commit timestamp of a parallel commit whose ascending `keys` are all prepared. Returns None once a
+    fence holds, so that they never will be (M8)."""
+    at = Timestamp(0)
+    while keys:
+        count = bisect_left(keys, (await sender.route(keys[0], deadline_us)).end)
+        response = await sender.send(keys[0], api.Fence(attempt, keys[:count]), deadline_us)
+        if isinstance(response, api.Fenced):
+            return None
+        if isinstance(response, api.Prepared):
+            at, keys = max(at, response.bound), keys[count:]
+        elif not isinstance(response, api.Moved):
+            raise UnavailableError(f"a participant answered {type(response).__name__} to a fence")
+    return at
 
 
 async def finish_decided(
@@ -122,7 +149,7 @@ async def recover(
     M6: "too old" is no verdict for a client, but it is for a participant that is still prepared. A COMMITTED record
     lists its participants until each has acknowledged its resolve (M5), and is not collected before. So an attempt that
     has no record and is still prepared somewhere never committed. Nor will it: the anchor's own prepare record is gone
-    for good (while it exists, ABORTED is recorded, however old the attempt).
+    for good (while it exists, an outcome is recorded, however old the attempt).
     """
     outcome = await ask_outcome(sender, attempt, anchor, deadline_us)
     if outcome.status == api.COMMITTED:

@@ -197,6 +197,11 @@ class Sender:
         """Return the deadline of an operation that begins now."""
         return self.clock.source.monotonic_us() + timeout_us
 
+    def cached(self, key: bytes) -> RangeDescriptor | None:
+        """The descriptor of the range that holds `key`, if the cache knows one."""
+        found = self.cache.find(key)
+        return None if found is None else found.descriptor
+
     async def route(self, key: bytes, deadline_us: int) -> RangeDescriptor:
         """The descriptor of the range that holds `key`, as far as known."""
         found = self.cache.find(key)

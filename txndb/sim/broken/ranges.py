@@ -57,11 +57,11 @@ def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:
 
 
 def _still_wounded(
-    self: Leaseholder, command: Any, entry: LockEntry, bound: Timestamp, keys: list[bytes], handle: Any
+    self: Leaseholder, command: Any, entry: LockEntry, bound: Timestamp, request: Any, handle: Any
 ) -> None:
     """C3: proposing a command for a lock entry does not mark it as prepared."""
     state, before = entry.state, entry.bound
-    _propose_entry(self, command, entry, bound, keys, handle)
+    _propose_entry(self, command, entry, bound, request, handle)
     entry.state, entry.bound = state, before
 
 
@@ -147,7 +147,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         Variant(LockTable, "committing", lambda self, start, end, at: []),
     ],
     "R1": [Variant(Leaseholder, "_cut", lambda self: None)],
-    "R3": [Variant(Leaseholder, "_covered", lambda self, entry, locks, writes: True)],
+    "R3": [Variant(Leaseholder, "_covered", lambda self, entry, locks, written: True)],
     "R4": [Variant(LockTable, "_outlives_split", lambda self, half: True)],
     "staged": [Variant(Leaseholder, "_pending", _shows_at_once)],
     "phantom": [

@@ -1,0 +1,149 @@
+"""Commits that take their own locks (K2) and parallel commits (M8), in a cluster of three."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+from txndb.encoding.keys import index_prefix
+from txndb.errors import KeyExistsError
+from txndb.ranges import api
+from txndb.txn.api import Lock, Txn
+
+PREFIX = index_prefix(9_000, 1)
+A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
+"""A and B lie in one range, and Y and Z in the next."""
+
+
+class Cluster(LeaseWorld):
+    """Node 2 is the gateway, whose requests for the four keys are recorded, and can be held back."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        for cut in (PREFIX, PREFIX + b"m"):
+            self.run(self.node(1).split_queue.split(cut))
+        self.read(2)
+        self.sent: list[str] = []
+        self.held_back: tuple[type, bytes] | None = None
+        sender: Any = self.node(2).sender
+        send = sender.send
+
+        async def watched(key: bytes, request: api.Request, *rest: Any) -> Any:
+            if key.startswith(PREFIX):
+                self.sent.append(type(request).__name__)
+            if (type(request), key) == self.held_back:
+                await asyncio.Event().wait()
+            return await send(key, request, *rest)
+
+        sender.send = watched
+
+    def writing(self, *keys: bytes, read: tuple[bytes, ...] = ()) -> Txn:
+        txn = self.node(2).begin()
+        self.run(txn.get(read, Lock.EXCLUSIVE))
+        for key in keys:
+            txn.put(key, b"1")
+        return txn
+
+    def read(self, number: int = 3) -> list[bytes | None]:
+        return self.run(self.node(number).snapshot().get([A, B, Y, Z]))
+
+    def assert_at_rest(self) -> None:
+        self.wait(0.5)
+        assert [self.node(number).pending() for number in (1, 2, 3)] == [[], [], []]
+
+
+@pytest.fixture
+def world() -> Iterator[Cluster]:
+    made = Cluster()
+    yield made
+    made.loop.dispose()
+    made.loop.close()
+
+
+def test_an_insert_into_one_range_is_one_request(world: Cluster) -> None:
+    txn = world.writing(A, B)
+    txn.expect_absent([A])
+    world.run(txn.commit())
+    assert world.sent == ["OnePhase"]
+    assert world.read() == [b"1", b"1", None, None]
+
+
+@pytest.mark.parametrize("written", [(A, B), (A, Y), (B,), ()], ids=["1PC", "2PC", "unwritten", "no write"])
+def test_a_key_that_exists_fails_the_whole_commit(world: Cluster, written: tuple[bytes, ...]) -> None:
+    world.run(world.writing(A).commit())
+    txn = world.writing(*written)
+    txn.expect_absent([A])
+    with pytest.raises(KeyExistsError):
+        world.run(txn.commit())
+    assert world.read() == [b"1", None, None, None]
+    world.assert_at_rest()
+
+
+@pytest.mark.parametrize(
+    ("read", "written"),
+    [((), (Z,)), ((Y,), (Y, Z)), ((A,), (A, Z)), ((A, B), (A, Z))],
+    ids=["no locks", "1PC", "parallel", "validated"],
+)
+def test_a_busy_key_is_waited_for_with_all_locks_held_and_nothing_prepared(
+    world: Cluster, read: tuple[bytes, ...], written: tuple[bytes, ...]
+) -> None:
+    holder = world.node(3).begin()
+    world.run(holder.get([Z]))
+    committing = world.start(world.writing(*written, read=read).commit())
+    world.wait(4)
+    assert not committing.done()
+    assert world.read() == [None] * 4
+    rival = world.node(1).begin()
+    assert world.run(rival.get_free(read, Lock.SHARED)) == {}
+    world.run(rival.rollback())
+    world.run(holder.rollback())
+    world.finish(committing)
+    assert world.read() == [b"1" if key in written else None for key in (A, B, Y, Z)]
+    world.assert_at_rest()
+
+
+def test_M8_the_client_waits_for_the_prepares_only_and_decisions_are_forgotten_together(
+    world: Cluster,
+) -> None:
+    for keys in ((A, Y), (B, Z)):
+        world.run(world.writing(*keys).commit())
+    world.assert_at_rest()
+    assert sorted(world.sent) == ["Decide"] * 2 + ["ForgetMany"] + ["Prepare"] * 4 + ["Resolve"] * 2
+
+
+def test_M8_an_acknowledged_commit_survives_its_gateway_without_a_decision(world: Cluster) -> None:
+    world.held_back = (api.Decide, A)
+    at = world.run(world.writing(A, Y).commit())
+    assert "Resolve" not in world.sent
+    world.restart(2)
+    assert world.read() == [b"1", None, b"1", None]
+    for moment, value in ((at, b"1"), (at - 1, None)):
+        assert world.run(world.node(3).snapshot(moment).get([A, Y])) == [value] * 2  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("missing", [A, Y], ids=["the anchor", "another"])
+def test_M8_a_gateway_that_dies_between_its_prepares_commits_nothing(world: Cluster, missing: bytes) -> None:
+    world.held_back = (api.Prepare, missing)
+    committing = world.start(world.writing(A, Y).commit())
+    world.wait(0.5)
+    assert not committing.done()
+    world.restart(2)
+    assert world.read() == [None] * 4
+
+
+def test_M8_a_cancel_between_the_prepares_is_reported_only_when_the_abort_is_recorded(world: Cluster) -> None:
+    world.held_back = (api.Prepare, Y)
+    txn = world.writing(A, Y)
+    committing = world.start(txn.commit())
+    world.wait(0.5)
+    assert txn.sealed
+    committing.add_done_callback(lambda _: world.sent.append("answer"))
+    committing.cancel()
+    world.assert_at_rest()
+    assert committing.cancelled()
+    assert world.sent[:3] == ["Prepare", "Prepare", "Recover"] and "answer" in world.sent[3:]
+    assert world.read() == [None] * 4

@@ -1,0 +1,42 @@
+"""Decides whether a 1PC or a prepare may take the locks that it still lacks, and checks the keys it expects absent.
+
+Such a request never waits for a lock and wounds no transaction (rule K2): it is declined, and nothing is changed. A
+late copy may find the locks free, so the gateway records ABORTED before it acts on the refusal (`txndb.txn.commit`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.ranges import api
+from txndb.ranges.locks import LockEntry, LockTable
+from txndb.ranges.state import RangeState
+from txndb.storage import mvcc
+
+BUSY: Final = api.Declined()
+EXISTS: Final = api.Declined(exists=True)
+
+
+def decline(
+    request: api.OnePhase | api.Prepare, entry: LockEntry, locks: LockTable, state: RangeState
+) -> api.Declined | None:
+    """Return the refusal, or None if the request may be proposed in this step. Its bound will be above every version
+    here, including the deletion of a key that it found absent (T5)."""
+    if request.unlocked and not locks.can_take(entry, request.unlocked):
+        return BUSY
+    engine, get = state.engine, mvcc.get
+    for key in request.absent:
+        if get(engine, key)[0] is not None:
+            return EXISTS
+    if not request.token and type(request) is api.Prepare and _may_be_resolved(request, state):
+        return BUSY
+    return None
+
+
+def _may_be_resolved(request: api.Prepare, state: RangeState) -> bool:
+    """Whether this may be a late copy of a prepare that has committed. Away from the anchor, only the versions that it
+    left tell, and they are not below its candidate."""
+    if state.max_applied_ts < request.candidate:
+        return False
+    newest = mvcc.get(state.engine, request.writes[0][0])[1]
+    return max(newest, state.gc_threshold) >= request.candidate
