@@ -84,6 +84,8 @@ whatever their number. Otherwise its snapshot would be outdated on arrival, and 
 RANGE_BYTES_SPLIT: Final = 64 * 1024 * 1024
 REPLICATION_FACTOR: Final = 3
 LOCK_WAITERS_MAX: Final = 10_000
+DEADLOCK_TIMEOUT_US: Final = 1_000_000
+"""How long a transaction waits for a younger one before it wounds it, unless its session says otherwise (K9)."""
 LOCK_WAIT_US: Final = 60_000_000
 """A request waits this long for a lock, unless the node's options or the session's `lock_timeout` say otherwise."""
 PARKED_US: Final = 10_000_000

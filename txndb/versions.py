@@ -73,3 +73,5 @@ class Since:
     """A 1PC or a prepare takes the locks that are free, and an attempt's locks can pass to its heir."""
     PARALLEL_COMMITS: Final = 7
     """An attempt is committed once all its prepares are applied (rule M8), and decisions are forgotten in bulk."""
+    WOUND_AFTER_GRACE: Final = 7
+    """A lock request may wait for a younger holder, while probes look for a deadlock (rule K9)."""

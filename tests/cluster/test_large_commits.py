@@ -56,12 +56,13 @@ def test_a_page_of_locks_covers_no_table_between_two_others(
     gate: Any = world.loop.create_future()
     reached: list[int] = []
 
-    async def later(self: Any) -> Any:
+    async def later(self: Any, *rest: Any) -> Any:
         if len(self._keys) > 100:
             reached.append(1)
             await gate
-        return await one_phase(self)
+        return await one_phase(self, *rest)
 
+    monkeypatch.setattr(commit, "SMALL_KEYS_MAX", 100)
     monkeypatch.setattr(commit.Commit, "_one_phase", later)
     if is_older:
         world.execute(other, "BEGIN", "SELECT 1")

@@ -6,6 +6,8 @@ it got with each span, and age=N.
 
     range [E=US]                           begin: range 1, led in term 6, the no-op applied
     get NAME KEY… [x] [token=none] [wait=US]    lock (exclusively) and read, waiting for at most so long
+    get … grace=US                         wait for younger holders, for at most so long (K9)
+    probe ORIGIN HOLDER TARGET             a probe arrives
     scan NAME FROM TO [x] [limit=N] [reverse=1] [wait=US]
     snapget AT KEY…                        snapshot reads; snapscan AT FROM TO
     onephase NAME k=v|k=- … [at=N] [before=N] [after=N] [reads=no]      candidate 0, unless at=
@@ -55,7 +57,7 @@ from txndb.ranges.command import GcCommand, OutcomeGcCommand, encode_command
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handover, Leaseholder
-from txndb.ranges.outputs import NotifyWounded, SendResponse, WakeIn
+from txndb.ranges.outputs import NotifyWounded, SendProbe, SendResponse, WakeIn
 from txndb.ranges.state import RangeState, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
@@ -89,6 +91,10 @@ class VirtualTime:
 def stamp(at: int) -> Timestamp:
     """A timestamp from microseconds after the start; 0 stays 0."""
     return make_timestamp(START_US + at) if at else Timestamp(0)
+
+
+def age_of(name: str) -> int:
+    return {"O": 10, "Y": 90}.get(name[0], ord(name[0]) - 45)
 
 
 def format_stamp(at: int) -> str:
@@ -140,6 +146,9 @@ class ScriptRange:
                         self.script.on_answer(handle, response)
                     case NotifyWounded(entry):
                         self.script.say(f"notice: {name_of(entry)} lost")
+                    case SendProbe(probe):
+                        path = (probe.origin.attempt, probe.holder, probe.target.attempt)
+                        self.script.say("probe " + " ".join(one.rstrip(b".").decode() for one in path))
                     case WakeIn(delay_us):
                         self.script.wake(self, delay_us)
                     case _:
@@ -299,8 +308,7 @@ class RangeScript:
 
     def _txn(self, command: Command) -> tuple[str, api.TxnMeta, bytes]:
         name = command.args[0]
-        age = int(command.options.get("age", "0")) or {"O": 10, "Y": 90}.get(name[0], ord(name[0]) - 45)
-        txn = make_txn(name, age)
+        txn = make_txn(name, int(command.options.get("age", "0")) or age_of(name))
         here = self.at.state.descriptor
         held = [token for start, _, token in self.spans.get(name, []) if here.contains(start)]
         token = held[0] if held and command.options.get("token") != "none" else b""
@@ -325,7 +333,10 @@ class RangeScript:
         mode = 2 if command.args[-1] == "x" else 1
         keys = [key.encode() for key in command.args[1:] if key != "x"]
         wait_us = int(command.options.get("wait", "0"))
-        self._send(api.Get(txn, token, keys, mode, True, wait_us), name, [(key, None) for key in keys])
+        request = api.Get(
+            txn, token, keys, mode, True, wait_us, grace_us=int(command.options.get("grace", "0"))
+        )
+        self._send(request, name, [(key, None) for key in keys])
 
     def _do_scan(self, command: Command) -> None:
         name, txn, token = self._txn(command)
@@ -377,6 +388,11 @@ class RangeScript:
         self._send(
             api.Prepare(txn, token, locks, writes, anchor, at, staged, free, absent, parallel, after, listed)
         )
+
+    def _do_probe(self, command: Command) -> None:
+        origin, holder, target = (make_txn(name, age_of(name)) for name in command.args)
+        self.at.leaseholder.on_probe(api.Probe(origin, holder.attempt, target, (target.attempt,)))
+        self.at.carry_out()
 
     def _do_fence(self, command: Command) -> None:
         self._send(api.Fence(self._txn(command)[1].attempt, [key.encode() for key in command.args[1:]]))

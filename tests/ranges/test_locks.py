@@ -12,7 +12,8 @@ from tests.ranges.lockscript import LockScript, make_txn
 from txndb.errors import InternalError
 from txndb.ids import RangeId
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
-from txndb.ranges.locks import REBUILD_POINTS_MIN, LockTable
+from txndb.ranges.locks import LockTable
+from txndb.ranges.pointlocks import REBUILD_POINTS_MIN
 from txndb.sim.broken import without
 
 PATHS = golden_paths("locks")

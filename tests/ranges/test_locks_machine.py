@@ -12,6 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from tests.ranges.lockscript import make_txn
 from txndb.ids import RangeId, Timestamp
+from txndb.ranges.deadlocks import Deadlocks
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, items_conflict
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 
@@ -51,12 +52,12 @@ class LockMachine(RuleBasedStateMachine):
         self.held[entry.attempt] = []
 
     @precondition(lambda self: self._living(EntryState.ACTIVE))
-    @rule(data=st.data(), wanted=items)
-    def lock(self, data: st.DataObject, wanted: list[Item]) -> None:
+    @rule(data=st.data(), wanted=items, grace_us=st.sampled_from([0, 1]))
+    def lock(self, data: st.DataObject, wanted: list[Item], grace_us: int) -> None:
         entry = data.draw(st.sampled_from(self._living(EntryState.ACTIVE)))
         if self.table.waiters_of(entry):
             return  # one request at a time
-        if self.table.acquire(entry, list(wanted), object()):
+        if self.table.acquire(entry, list(wanted), object(), grace_us=grace_us):
             self.held[entry.attempt] += wanted
         self._drain()
 
@@ -122,6 +123,8 @@ class LockMachine(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         """Progress: whoever waits for nothing ends; in the end nobody waits, and the oldest was never wounded."""
+        Deadlocks(self.table, []).on_time(1)  # every grace ends (K9)
+        self._drain()
         while list(self.table.waiters()):
             oldest = next(self.table.waiters())
             waiting = {w.entry.attempt for w in self.table.waiters()}

@@ -16,7 +16,7 @@ from tests.ranges import test_locks_machine as machine
 from tests.ranges.lockscript import make_txn
 from tests.ranges.test_lockitems import items, point, row, span
 from txndb.ids import RangeId, Timestamp
-from txndb.ranges import locks
+from txndb.ranges import locks, pointlocks
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 from txndb.ranges.spans import HeldSpans
@@ -155,5 +155,6 @@ def test_a_new_leader_adopts_a_bulk_load_without_sorting_each_key_in() -> None:
 
 def test_rules_hold_for_few_locks_in_the_ways_of_many(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "WALKED_POINTS_MAX", 0)
-    monkeypatch.setattr(locks, "REBUILD_POINTS_MIN", 1)
+    monkeypatch.setattr(pointlocks, "REBUILD_POINTS_MIN", 4)
+    monkeypatch.setattr(pointlocks, "UNORDERED_MAX", 0)
     run_state_machine_as_test(machine.LockMachine, settings=machine.TestLockMachine.settings)

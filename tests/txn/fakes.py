@@ -25,6 +25,7 @@ from txndb.txn.coordinator import SnapshotReads, Transaction
 from txndb.txn.forgetting import Forgetter
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
+from txndb.txn.upgrades import LostUpgrades
 
 START_US = 1_000_000_000
 Answer = api.Response | Exception | Callable[[Any], api.Response | None]
@@ -196,6 +197,7 @@ class FakeGateway:
         for each in self.holders.ranges.values():
             cache.insert(each)
         self.sender = Sender(self.holders, cache, self.clock)
+        self.lost_upgrades: LostUpgrades = {}
         self.forgetter = Forgetter(self.sender, self.spawn)
         self.living: dict[bytes, Attempt] = {}
         self.background: list[asyncio.Task[Any]] = []

@@ -769,3 +769,20 @@ def test_reductions_are_asked_for_where_all_members_know_them_and_nothing_was_wr
         assert [view.can_push_down(b"a", b"c") for view in views] == [False, False]
 
     run(story)
+
+
+def test_a_retry_locks_exclusively_at_once_what_it_had_to_upgrade() -> None:
+    async def story(gateway: FakeGateway) -> None:
+        first = gateway.begin()
+        await first.get([b"b", b"c"])
+        gateway.holders.script(api.Get, 1, api.Wounded("an older transaction needed its locks"))
+        with pytest.raises(RetryError):
+            await first.get([b"b"], Lock.EXCLUSIVE)
+        await first.rollback()
+        retry = type(first)(gateway, first.age)
+        for key in (b"b", b"c"):
+            await retry.get([key])
+        await retry.rollback()
+
+    gets = [request for _, request in run(story).holders.requests if isinstance(request, api.Get)]
+    assert [(get.keys, get.mode) for get in gets[2:]] == [([b"b"], 2), ([b"c"], 1)]

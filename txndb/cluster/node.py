@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import activity, tracer
+from txndb.cluster import activity, probes, tracer
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
 from txndb.cluster.environment import Environment
@@ -54,6 +54,7 @@ from txndb.cluster.wire.messages import (
     Notified,
     NotifyAgain,
     PolicyNews,
+    ProbeEnvelope,
     RaftEnvelope,
     Report,
     SessionMessage,
@@ -82,6 +83,7 @@ from txndb.txn.forgetting import Forgetter
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.tracing import CALL
+from txndb.txn.upgrades import LostUpgrades
 
 _STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
 """Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""
@@ -105,6 +107,7 @@ class Node:
         self.calls = Calls(env.transport, env.time)
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
+        self.lost_upgrades: LostUpgrades = {}
         self.forgetter = Forgetter(self.sender, self.spawn)
         self.membership = Membership(self)
         self.live_peers: dict[NodeId, None] = {}
@@ -466,6 +469,9 @@ class Node:
         else:
             self.send(entry.txn.gateway, WoundNotice(entry.attempt, why.key, why.winner))
 
+    def send_probe(self, probe: api.Probe) -> None:
+        probes.send_probe(self, probe.target.gateway, ProbeEnvelope(RangeId(0), probe))
+
     def on_serving(self, replica: Replica) -> None:
         if replica.state is not None:
             self.cache.insert(replica.state.descriptor, replica.replica_id)
@@ -773,4 +779,5 @@ _ITEM_HANDLERS: dict[type, Any] = {
     NotifyAgain: Node._on_notify_again,
     Report: Node._on_report,
     PolicyNews: Node._on_policy_news,
+    ProbeEnvelope: probes.on_probe,
 }

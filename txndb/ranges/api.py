@@ -39,6 +39,16 @@ class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
     incarnation: int
 
 
+class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Follows the waits that begin at `origin`, which waits for the younger `holder`. It has got as far as `target`,
+    and has been sent on to the attempts in `seen` (rule K9). It is not answered. Since cluster version 7."""
+
+    origin: TxnMeta
+    holder: AttemptId
+    target: TxnMeta
+    seen: tuple[AttemptId, ...]
+
+
 # -- requests ----------------------------------------------------------------------------------------------
 
 
@@ -57,6 +67,9 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """READ COMMITTED: wait for other such transactions, whatever their age, instead of wounding them. Since cluster
     version 3."""
     wait_policy: int = BLOCK
+    grace_us: int = 0
+    """How long it waits for younger holders before it wounds them, unless there is a deadlock (rule K9). Since cluster
+    version 7."""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -78,6 +91,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     wait_policy: int = BLOCK
     more: tuple[tuple[bytes, bytes], ...] = ()
     """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
+    grace_us: int = 0
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -245,6 +259,7 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
     end: bytes
     wait_us: int = 0
     wait_policy: int = BLOCK
+    grace_us: int = 0
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):

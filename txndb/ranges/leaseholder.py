@@ -1,7 +1,7 @@
 """The leaseholder's side of a range: what a leader with a valid lease answers, for one term.
 
 A pure step machine: requests, applied effects and the passing of time in; proposals and an outbox (`ranges.outputs`)
-out. It implements the rules L1, L2, C2, C3, K1–K5, M1–M8, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named
+out. It implements the rules L1, L2, C2, C3, K1–K5, K9, M1–M8, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named
 where it applies.
 
 A request is either answered at once, or parked with the reason it waits for (`ranges.waits`), and dispatched
@@ -55,6 +55,7 @@ from txndb.ranges.command import (
     SetMergeableCommand,
     SplitCommand,
 )
+from txndb.ranges.deadlocks import PROBE_US_MIN, Deadlocks
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.handover import encode_handover
 from txndb.ranges.lockitems import (
@@ -160,6 +161,7 @@ class Leaseholder:
         self._out = out
         self._reader = ReplicaReader(state, clock, compile_program, lru if lru is not None else PageLru())
         self._waits = Waits(clock.source, out)
+        self._deadlocks = Deadlocks(self.locks, out)
         self._proposals: dict[int, Proposal] = {}
         self._by_attempt: dict[bytes, Proposal] = {}
         self._split: Proposal | None = None
@@ -438,14 +440,21 @@ class Leaseholder:
         """Fail the requests that have waited too long, and set a timer for the next timeout."""
         now_us = self.clock.source.monotonic_us()
         if self._waits.is_overdue(now_us):
+            probe_us = 0 if self.frozen else self._deadlocks.on_time(now_us)
             overdue, next_us = self.locks.end_overdue(now_us)
-            late = self._waits.take_overdue(now_us, next_us)
+            late = self._waits.take_overdue(now_us, [next_us, probe_us])
             for waiter in overdue:
                 self._answer(waiter.handle[0], self._lock_timeout(waiter))
             # An earlier copy of the request may have been proposed. Only the gateway knows what that means.
             self._answer_all(late, self._redirect(unknown=True))
             self._drain_locks()
         self._waits.wake_for_bounds(now_us)
+
+    def on_probe(self, probe: api.Probe) -> None:
+        """Follow a probe for deadlocks through this range (K9)."""
+        if self.serving and not self.frozen:
+            self._deadlocks.on_probe(probe)
+            self._drain_locks()
 
     def _lock_timeout(self, waiter: Waiter) -> api.Refused:
         blockers = self.locks.blockers(waiter)
@@ -583,15 +592,20 @@ class Leaseholder:
         entry = self._open(request.txn, request.token, request.no_wound)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.keys[0])
-        if request.wait_policy == api.SKIP_LOCKED or request.mode == FREE_ONLY:
+        keys, gather = request.keys, self._reader.gather
+        if len(keys) < RUN_MIN and request.mode != FREE_ONLY and self.locks.are_unwanted(keys, request.mode):
+            self.locks.take(entry, keys, request.mode)
+        elif request.wait_policy == api.SKIP_LOCKED or request.mode == FREE_ONLY:
             return self._get_skip_locked(request, entry, handle)
-        items = items_of_keys(request.keys, request.mode)
-        gather = self._reader.gather_run if items[0][1] is not None else self._reader.gather
-        if len(items) >= RUN_MIN and request.mode == EXCLUSIVE and are_ascending(request.keys):
-            if entry.has_many_points:
-                items = self.locks.covering_span(entry, request.keys) or items
-        if not self._acquire(entry, items, handle, request):
-            return None
+        else:
+            items = items_of_keys(keys, request.mode)
+            if items[0][1] is not None:
+                gather = self._reader.gather_run
+            if len(items) >= RUN_MIN and request.mode == EXCLUSIVE and are_ascending(keys):
+                if entry.has_many_points:
+                    items = self.locks.covering_span(entry, keys) or items
+            if not self._acquire(entry, items, handle, request):
+                return None
         if not request.want_values:  # for a write: its bound will be above all versions here (M3, T4)
             return api.Values(entry.token, [], Timestamp(0), (), entry.waited)
         found = gather(request.keys, NEWEST)
@@ -600,11 +614,15 @@ class Leaseholder:
     def _get_skip_locked(self, request: api.Get, entry: LockEntry, handle: Handle) -> api.Response | None:
         """Lock and read those keys that no running transaction has locked in a conflicting mode."""
         mode = min(request.mode, EXCLUSIVE)
+        locks = self.locks
         free: list[bytes] = []
         skipped: list[bytes] = []
         for keys in group_with_ties(request.keys):
-            (skipped if self.locks.is_taken(entry, items_of_keys(keys, mode)) else free).extend(keys)
-        if free and not self._acquire(entry, [(key, None, mode) for key in free], handle, request):
+            taken = not locks.are_unwanted(keys, mode) and locks.is_taken(entry, items_of_keys(keys, mode))
+            (skipped if taken else free).extend(keys)
+        if locks.are_unwanted(free, mode):
+            locks.take(entry, free, mode)
+        elif not self._acquire(entry, [(key, None, mode) for key in free], handle, request):
             return None
         found = self._reader.gather(free, NEWEST)
         if found is None:
@@ -632,11 +650,16 @@ class Leaseholder:
         """Lock, or park the request in the lock table for as long as it may wait."""
         if request.wait_policy == api.NOWAIT and self.locks.is_taken(entry, items):
             raise SqlError("55P03", "could not obtain lock")
-        due_us = self.clock.source.monotonic_us() + request.wait_us if request.wait_us else 0
-        granted = self.locks.acquire(entry, items, (handle, request), due_us)
-        if not granted and due_us:
+        now_us = self.clock.source.monotonic_us()
+        due_us = now_us + request.wait_us if request.wait_us else 0
+        if self.locks.acquire(entry, items, (handle, request), due_us, request.grace_us):
+            return True
+        if request.grace_us:
+            self._waits.look_at(now_us + PROBE_US_MIN)
+        if due_us:
             self._waits.look_at(due_us)
-        return granted
+        self._deadlocks.on_wait(entry, now_us)
+        return False
 
     def _on_scan(self, request: api.Scan, handle: Handle) -> api.Response | None:
         moved = self._moved_span(*api.hull(request))
@@ -695,7 +718,7 @@ class Leaseholder:
             return ready or None
         at = request.at
         committing = self.locks.committing
-        for key in request.keys if self.locks.entries else ():
+        for key in self.locks.written_among(request.keys) if self.locks.entries else ():
             for entry in committing(key, None, at):
                 if self._pending(entry, key, key + b"\0") is not None:
                     self._wait_for_part(entry, key, handle, request)
@@ -1015,7 +1038,7 @@ class Leaseholder:
         entry.bound = entry.bound or bound  # the first part's bound is the lowest
         entry.writes.update(dict.fromkeys(map(_key_of, request.writes)))
         if request.unlocked:
-            self.locks.take(entry, request.unlocked)
+            self.locks.take(entry, request.unlocked, EXCLUSIVE)
             entry.heard_us = entry.heard_us or self.clock.source.monotonic_us()
         if entry.waited:  # a cancelled statement may still wait for a lock
             self._withdraw(entry, api.Wounded("its commit has begun"))

@@ -1,7 +1,7 @@
 """The lock table of one range: shared and exclusive point and span locks with wound-wait.
 
 Rosenkrantz, Stearns, Lewis, "System Level Concurrency Control for Distributed Database Systems" (1978), §3 for
-wound-wait; rules K1–K7, C3, S1, R1 and R4 of the transaction protocol bind it. In memory only, at the leaseholder; what
+wound-wait; the protocol's rules K1–K7, K9, C3, S1, R1 and R4 bind it. In memory only, at the leaseholder; what
 must survive a leader change is in prepare records, from which `adopt_prepared` rebuilds entries.
 
 There is one `LockEntry` per attempt at this range, named by a token. A request asks for items; whatever conflicts is
@@ -9,12 +9,15 @@ either wounded (younger and not yet proposed) or waited for, in one queue ordere
 COMMITTED) entries age does not count: neither wounds the other or queues behind it, and their gateways look for
 deadlocks.
 
+A request with a *grace* waits for younger holders too, until `txndb.ranges.deadlocks` ends the grace or finds a cycle
+(K9). Meanwhile those holders may pass it in the queue, since it cannot be granted before they end anyway.
+
 Invariants (checked by `validate`):
 1. No two entries hold conflicting locks on overlapping keys.
 2. An entry is in `entries` exactly while it holds a token; losing any lock involuntarily kills the whole entry (K1).
-3. No waiter is granted past an older conflicting waiter (K3), unless both are no-wound.
+3. No waiter is granted past an older conflicting waiter (K3), unless both are no-wound or K9 allows it.
 4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
-5. Every waiter conflicts with some older or unwoundable holder, or some older waiter.
+5. Every waiter conflicts with some holder that it may not wound yet, or some older waiter.
 
 It does not decide about timestamps, and it knows no time: the replica drives it, after every call it drains `wounded`
 and `granted`.
@@ -25,9 +28,8 @@ from __future__ import annotations
 import enum
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import Any
-
-from sortedcontainers import SortedDict
 
 from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
@@ -35,12 +37,12 @@ from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import GET_KEYS_MAX, LOCK_WAITERS_MAX
 from txndb.ranges.api import DowngradeLocks, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
+from txndb.ranges.pointlocks import PointLocks
 from txndb.ranges.spans import HeldSpans
 
 WOUND_CAUSES_MAX = 1024
 MANY_KEYS = 64
 """For more keys than this, first check whether a single span covers them all."""
-REBUILD_POINTS_MIN = 1024
 WALKED_POINTS_MAX = 1024
 """If a span has more locked points than this, and a large share of all, the holders are scanned instead of the
 points."""
@@ -50,6 +52,7 @@ POINTS_MAX = 16_384
 object, and a million of them stall the node during Python's garbage collection."""
 
 Age = tuple[int, bytes]
+_order_of = attrgetter("order")
 
 
 def _table_of(key: bytes) -> tuple[int, int] | None:
@@ -160,15 +163,21 @@ class LockEntry:
 class Waiter:
     """A parked lock request: its items, and the handle by which its driver knows it."""
 
-    __slots__ = ("_wanted", "due_us", "entry", "handle", "items", "order")
+    __slots__ = ("_wanted", "due_us", "entry", "grace_us", "handle", "items", "order", "probe_us", "since_us")
 
-    def __init__(self, entry: LockEntry, items: list[Item], handle: Any, due_us: int = 0) -> None:
+    def __init__(
+        self, entry: LockEntry, items: list[Item], handle: Any, due_us: int = 0, grace_us: int = 0
+    ) -> None:
         self.entry = entry
         self.items = items
         self.handle = handle
         self.order = entry.age
         self.due_us = due_us
         """When the driver ends the wait (monotonic); 0: never."""
+        self.grace_us = grace_us
+        """How long after `since_us` it begins to wound; 0 once it does (K9)."""
+        self.since_us = self.probe_us = 0
+        """When its grace began, and when it next looks for a deadlock (monotonic)."""
         self._wanted: ItemSet | None = None
 
     @property
@@ -177,19 +186,6 @@ class Waiter:
         if self._wanted is None:
             self._wanted = ItemSet(self.items)
         return self._wanted
-
-    def __lt__(self, other: Waiter) -> bool:
-        return self.order < other.order
-
-
-class PointLock:
-    """The holders of one key: one exclusive holder or several shared ones."""
-
-    __slots__ = ("exclusive", "shared")
-
-    def __init__(self) -> None:
-        self.exclusive: LockEntry | None = None
-        self.shared: list[LockEntry] = []
 
 
 class LockTable:
@@ -205,10 +201,11 @@ class LockTable:
         """For recently wounded attempts: the contended key and the winner. This is only used in error messages."""
         self.granted: list[Waiter] = []
         """Waiters granted since last drained."""
-        self._points: SortedDict = SortedDict()
+        self._points: PointLocks[LockEntry] = PointLocks()
         self._span_holders: dict[int, dict[LockEntry, None]] = {SHARED: {}, EXCLUSIVE: {}}
         """For each mode, the entries that hold spans in it."""
-        self._waiters: list[Waiter] = []
+        self.queue: list[Waiter] = []
+        """The waiters, oldest first. Callers only read it."""
         self._counter = 0
 
     # -- entries -------------------------------------------------------------------------------------------
@@ -245,7 +242,9 @@ class LockTable:
 
     # -- acquiring -----------------------------------------------------------------------------------------
 
-    def acquire(self, entry: LockEntry, items: list[Item], handle: Any, due_us: int = 0) -> bool:
+    def acquire(
+        self, entry: LockEntry, items: list[Item], handle: Any, due_us: int = 0, grace_us: int = 0
+    ) -> bool:
         """Lock `items` for an ACTIVE entry: True if granted now, False if queued under `handle`, where it stays until
         `end_overdue` finds it over.
 
@@ -259,56 +258,94 @@ class LockTable:
         if not missing:
             return True
         wounded_before = len(self.wounded)
-        if len(self._waiters) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
+        if len(self.queue) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
             raise LimitError(f"more than {LOCK_WAITERS_MAX} requests wait for locks of range {self.range_id}")
-        request = Waiter(entry, missing, handle, due_us)
+        request = Waiter(entry, missing, handle, due_us, grace_us)
         blocked = self._wound_conflicting(request) or self._older_waits(request)
-        if not blocked:
-            self._grant(entry, missing)
-        else:
-            insort(self._waiters, request)
+        if blocked:
+            insort(self.queue, request, key=_order_of)
             entry.waited = True
-        if len(self.wounded) != wounded_before:
+        else:
+            self._grant(entry, missing)
+        # A holder that has passed waiters may be wounded by one whose grace is over.
+        if len(self.wounded) != wounded_before or (self.queue and not blocked):
             self.pump()
         return not blocked
 
+    def are_unwanted(self, keys: list[bytes], mode: int) -> bool:
+        """Whether it is quickly seen that nobody holds these keys in a conflicting mode, or waits for them."""
+        points, spans = self._points, self._span_holders
+        if spans[EXCLUSIVE] or (points.exclusive and not points.exclusive.keys().isdisjoint(keys)):
+            return False
+        if mode == EXCLUSIVE and (
+            spans[SHARED] or (points.shared and not points.shared.keys().isdisjoint(keys))
+        ):
+            return False
+        if self.queue:
+            wanted = set(keys)
+            for waiter in self.queue:
+                for start, end, _ in waiter.items:
+                    if end is not None or start in wanted:
+                        return False
+        return True
+
     def can_take(self, entry: LockEntry, keys: list[bytes]) -> bool:
         """Whether the entry can lock these keys EXCLUSIVE without waiting for another or wounding it."""
-        if not (self._waiters or self._span_holders[SHARED] or self._span_holders[EXCLUSIVE]):
-            if self._points.keys().isdisjoint(keys):
-                return True
+        if self.are_unwanted(keys, EXCLUSIVE):
+            return True
         request = Waiter(entry, self._missing(entry, [(key, None, EXCLUSIVE) for key in keys]), None)
-        return all(holder is entry for holder, _ in self._holders(request)) and not self._older_waits(request)
+        return not self.holders(request) and not self._older_waits(request)
 
-    def take(self, entry: LockEntry, keys: list[bytes]) -> None:
-        """Lock keys of which `can_take` has just said that they are free. The entry may be new."""
+    def take(self, entry: LockEntry, keys: list[bytes], mode: int) -> None:
+        """Lock keys that `are_unwanted` or `can_take` has just found free. The entry may be new."""
         self.entries[entry.attempt] = entry
-        self._grant(entry, [(key, None, EXCLUSIVE) for key in keys])
+        fresh = dict.fromkeys(keys, mode)
+        if entry.points and not entry.points.keys().isdisjoint(fresh):
+            self._grant(entry, [(key, None, mode) for key in keys])
+        else:
+            entry.points.update(fresh)
+            self._points.add(entry, fresh, mode)
+
+    def ahead_of(self, request: Waiter) -> Iterator[Waiter]:
+        """Yield the older conflicting waiters that must go first (K3). A holder passes the first waiter in its grace
+        that it blocks, and with it all later ones, which may be queued behind that one (K9)."""
+        entry, passes_from = request.entry, 0
+        for place, waiter in enumerate(self.queue):
+            if waiter.order >= request.order:
+                return
+            if self._waits_conflict(waiter, request):
+                if entry.points or entry.spans:
+                    for earlier in self.queue[passes_from : place + 1]:
+                        if earlier.grace_us and entry in self.holders(earlier):
+                            return
+                    passes_from = place + 1
+                yield waiter
 
     def _older_waits(self, request: Waiter) -> bool:
-        """Whether an older conflicting waiter must go first (K3)."""
-        for waiter in self._waiters:
-            if waiter.order >= request.order:
-                return False
-            if self._waits_conflict(waiter, request):
-                return True
-        return False
+        return bool(self.queue) and next(self.ahead_of(request), None) is not None
 
     def _waits_conflict(self, a: Waiter, b: Waiter) -> bool:
         return not (a.entry.no_wound and b.entry.no_wound) and a.wanted.conflicts(b.wanted)
 
     def _wound_conflicting(self, request: Waiter) -> bool:
-        """Wound every younger ACTIVE holder that conflicts (K3), and return whether any other holder remains."""
+        """Wound every younger ACTIVE holder that conflicts (K3), unless the request is in its grace (K9). Returns
+        whether any other holder remains."""
         blocked = False
         entry = request.entry
         for holder, key in self._holders(request):
             if holder is entry or self.entries.get(holder.attempt) is not holder:
                 continue  # itself, or found twice (a span and a point) and wounded by the first
-            if entry.may_wound(holder):
+            if not request.grace_us and entry.may_wound(holder):
                 self.wound(holder, entry, key)
             else:
                 blocked = True
         return blocked
+
+    def holders(self, request: Waiter) -> dict[LockEntry, bytes]:
+        """Return the other entries whose locks conflict with the request, each with a contended key."""
+        found = dict(self._holders(request))
+        found.pop(request.entry, None)
+        return found
 
     def _holders(self, request: Waiter) -> Iterator[tuple[LockEntry, bytes]]:
         """Yield, in a stable order, the entries whose locks conflict with the request, each with the key. The requester
@@ -327,18 +364,13 @@ class LockTable:
 
     def _holders_of_points(self, item: Item) -> list[LockEntry]:
         start, end, mode = item
-        found: list[LockEntry] = []
+        points = self._points
         if end is None:
-            lock = self._points.get(start)
-            if lock is not None:
-                self._point_holders(lock, mode, found)
-            return found
-        count = self._points.bisect_left(end) - self._points.bisect_left(start)
-        if count > WALKED_POINTS_MAX and 16 * count > len(self._points):
+            return points.holders(start, mode)
+        count, keys = points.between(start, end)
+        if count > WALKED_POINTS_MAX and 16 * count > len(points):
             return [entry for entry in self.entries.values() if self._holds_point_in(entry, start, end, mode)]
-        for key in self._points.irange(start, end, inclusive=(True, False)):
-            self._point_holders(self._points[key], mode, found)
-        return found
+        return [holder for key in keys for holder in points.holders(key, mode)]
 
     @staticmethod
     def _holds_point_in(entry: LockEntry, start: bytes, end: bytes, mode: int) -> bool:
@@ -346,13 +378,6 @@ class LockTable:
         search ends early."""
         points = entry.points.items()
         return any(start <= key < end and (mode == EXCLUSIVE or held == EXCLUSIVE) for key, held in points)
-
-    @staticmethod
-    def _point_holders(lock: PointLock, mode: int, found: list[LockEntry]) -> None:
-        if lock.exclusive is not None:
-            found.append(lock.exclusive)
-        if mode == EXCLUSIVE:
-            found.extend(lock.shared)
 
     @staticmethod
     def _missing(entry: LockEntry, items: list[Item]) -> list[Item]:
@@ -369,30 +394,22 @@ class LockTable:
 
     def _grant(self, entry: LockEntry, items: Iterable[Item]) -> None:
         points = entry.points
-        fresh: dict[bytes, PointLock] = {}
+        fresh: dict[int, dict[bytes, None]] = {SHARED: {}, EXCLUSIVE: {}}
         for start, end, mode in items:
             if end is not None:
                 entry.spans.add(start, end, mode)
                 self._span_holders[mode][entry] = None
-                continue
-            held = points.get(start, 0)
-            if held >= mode:
-                continue
-            lock = self._points.get(start) or fresh.get(start)
-            if lock is None:
-                lock = fresh[start] = PointLock()
-            if mode == EXCLUSIVE:
-                if held == SHARED:
-                    lock.shared.remove(entry)
-                lock.exclusive = entry
-            else:
-                lock.shared.append(entry)
-            points[start] = mode
-        if len(fresh) < REBUILD_POINTS_MIN:
-            for key, lock in fresh.items():
-                self._points[key] = lock
-        else:  # sort in bulk: otherwise a new leader that adopts a bulk load is late with its heartbeats
-            self._points.update(fresh)
+            elif start not in points:
+                points[start], fresh[mode][start] = mode, None
+            elif points[start] < mode:
+                points[start] = mode
+                if start in fresh[SHARED]:
+                    fresh[EXCLUSIVE][start] = fresh[SHARED].pop(start)
+                else:
+                    self._points.upgrade(entry, start)
+        for mode, keys in fresh.items():
+            if keys:
+                self._points.add(entry, keys, mode)
 
     # -- letting go ----------------------------------------------------------------------------------------
 
@@ -404,12 +421,13 @@ class LockTable:
         heir = None
         if entry.heir is not None and not entry.resolved and entry.heir.attempt not in self.entries:
             heir = LockEntry(entry.heir, entry.token)
-            heir.points, heir.spans = entry.points, entry.spans
+            heir.points, heir.spans = entry.points, HeldSpans(entry.spans)
             heir.no_wound, heir.heard_us = entry.no_wound, entry.heard_us
         self._remove(entry)
         if heir is not None:
             self.adopt(heir)
-        self.pump()
+        if self.queue:
+            self.pump()
 
     def wound(self, entry: LockEntry, winner: LockEntry, key: bytes) -> None:
         """Kill an ACTIVE entry for `winner`, which wants `key` (K1, K3). Its waiting requests are reported in
@@ -427,19 +445,20 @@ class LockTable:
 
     def _remove(self, entry: LockEntry) -> None:
         del self.entries[entry.attempt]
-        if self._waiters:
-            self._waiters = [w for w in self._waiters if w.entry is not entry]
-        self._free(entry, entry.points)
-        for holders in self._span_holders.values():
-            holders.pop(entry, None)
+        if entry.waited:
+            self.queue = [w for w in self.queue if w.entry is not entry]
+        self._points.remove(entry, entry.points)
         entry.points = {}
-        entry.spans = HeldSpans()
+        if entry in self._span_holders[SHARED] or entry in self._span_holders[EXCLUSIVE]:
+            for holders in self._span_holders.values():
+                holders.pop(entry, None)
+            entry.spans = HeldSpans()
 
     def release_below(self, entry: LockEntry, written: list[bytes], end: bytes) -> None:
         """Release the entry's locks below `end`, where its writes are visible now, and grant the waiters that can
         proceed. `written` holds the keys of the part that was resolved last."""
         points = entry.points
-        self._free(entry, {key: points.pop(key) for key in written if key in points})
+        self._points.remove(entry, {key: points.pop(key) for key in written if key in points})
         entry.spans.cut_below(end)
         self._spans_shrank(entry)
 
@@ -454,7 +473,7 @@ class LockTable:
         entry.downgrade_number = request.number
         points = entry.points
         gone = {key: points.pop(key) for key in (*request.shared, *request.freed) if key in points}
-        self._free(entry, gone)
+        self._points.remove(entry, gone)
         self._grant(entry, [(key, None, SHARED) for key in request.shared if key in gone])
         for span in request.spans:
             entry.spans.remove(*span)
@@ -466,31 +485,6 @@ class LockTable:
                 holders.pop(entry, None)
         self.pump()
 
-    def _free(self, entry: LockEntry, points: dict[bytes, int]) -> None:
-        """Release these points of the entry."""
-        free: list[bytes] = []
-        for key, mode in points.items():
-            lock = self._points[key]
-            if mode == EXCLUSIVE:
-                lock.exclusive = None
-            else:
-                lock.shared.remove(entry)
-            if lock.exclusive is None and not lock.shared:
-                free.append(key)
-        self._forget(free)
-
-    def _forget(self, free: list[bytes]) -> None:
-        """Drop points without a holder. Deleting a bulk load's 300,000 one by one takes a second, and costs the
-        lease."""
-        if len(free) < REBUILD_POINTS_MIN or 2 * len(free) < len(self._points):
-            for key in free:
-                del self._points[key]
-            return
-        held = dict(self._points)
-        for key in free:
-            del held[key]
-        self._points = SortedDict(held)
-
     def reactivate(self, entry: LockEntry) -> None:
         """Make an entry ACTIVE again after its proposal certainly failed (R5). Waiters may now wound it (K3)."""
         entry.state, entry.bound, entry.writes = EntryState.ACTIVE, Timestamp(0), {}
@@ -498,15 +492,15 @@ class LockTable:
 
     def cancel_wait(self, entry: LockEntry) -> None:
         """Withdraw an entry's waiting requests; its locks stay."""
-        self._waiters = [w for w in self._waiters if w.entry is not entry]
+        self.queue = [w for w in self.queue if w.entry is not entry]
         self.pump()
 
     def end_overdue(self, now_us: int) -> tuple[list[Waiter], int]:
         """Withdraw the waiters that timed out. Returns them, and the next timeout (0 if none). An entry without locks
         is removed with its last waiter, except for a no-wound entry, which asks again."""
-        over = [w for w in self._waiters if w.due_us and w.due_us <= now_us]
+        over = [w for w in self.queue if w.due_us and w.due_us <= now_us]
         if over:
-            self._waiters = [w for w in self._waiters if not (w.due_us and w.due_us <= now_us)]
+            self.queue = [w for w in self.queue if not (w.due_us and w.due_us <= now_us)]
             for waiter in over:
                 entry = waiter.entry
                 if not (entry.points or entry.spans or entry.no_wound or self.waiters_of(entry)):
@@ -515,18 +509,18 @@ class LockTable:
                     ):  # it may have been removed with another waiter
                         self._remove(entry)
             self.pump()
-        return over, min((w.due_us for w in self._waiters if w.due_us), default=0)
+        return over, min((w.due_us for w in self.queue if w.due_us), default=0)
 
     def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
         """Whether a request would wait for a running transaction, or wound one. A transaction that is committing does
         not count: its client may already know that it has ended."""
         request = Waiter(entry, self._missing(entry, items), None)
-        holders = (holder for holder, _ in self._holders(request) if holder is not entry)
-        return any(holder.state is EntryState.ACTIVE for holder in holders) or self._older_waits(request)
+        running = any(holder.state is EntryState.ACTIVE for holder in self.holders(request))
+        return running or self._older_waits(request)
 
     def is_free(self, entry: LockEntry, start: bytes, end: bytes) -> bool:
         """Whether no other entry has a lock in [start, end), and no request waits for any lock."""
-        if self._waiters:
+        if self.queue:
             return False
         request = Waiter(entry, [(start, end, EXCLUSIVE)], None)
         return all(holder is entry for holder, _ in self._holders(request))
@@ -542,35 +536,33 @@ class LockTable:
 
     def blockers(self, waiter: Waiter) -> list[LockEntry]:
         """Return the entries that a waiter waits for: the conflicting holders, then those ahead of it in the queue."""
-        found = [holder for holder, _ in self._holders(waiter)]
-        found += [
-            w.entry for w in self._waiters if w.order < waiter.order and self._waits_conflict(w, waiter)
-        ]
-        return [entry for entry in dict.fromkeys(found) if entry is not waiter.entry]
+        return list(dict.fromkeys([*self.holders(waiter), *(one.entry for one in self.ahead_of(waiter))]))
 
     def pump(self) -> None:
         """Grant waiters in order of age, wounding again (K3: wounding is re-evaluated at every grant)."""
-        if not self._waiters:
-            return
+        exclusive = self._points.exclusive
         again = True
         while again:
             again = False
-            passed: list[Waiter] = []
-            for waiter in self._waiters:
+            for waiter in self.queue:
+                key, end, _ = waiter.items[0]
+                if (
+                    waiter.grace_us
+                    and end is None
+                    and key in exclusive
+                    and exclusive[key] is not waiter.entry
+                ):
+                    continue  # the queue of a hot row costs no more than this
                 before = len(self.wounded)
-                blocked = self._wound_conflicting(waiter) or any(
-                    older.entry is not waiter.entry and self._waits_conflict(older, waiter)
-                    for older in passed
-                )
+                blocked = self._wound_conflicting(waiter) or self._older_waits(waiter)
                 if not blocked:
                     self._take(waiter)
                 if not blocked or len(self.wounded) != before:
                     again = True  # the queue changed under the loop: start over
                     break
-                passed.append(waiter)
 
     def _take(self, waiter: Waiter) -> None:
-        self._waiters.remove(waiter)
+        self.queue.remove(waiter)
         self._grant(waiter.entry, waiter.items)
         self.granted.append(waiter)
 
@@ -580,13 +572,16 @@ class LockTable:
         """The entries that are committing at or below `at` on a key of the point or span: a snapshot waits (S1)."""
         holders: list[LockEntry]
         if end is None:
-            lock = self._points.get(start)
-            holders = [lock.exclusive] if lock is not None and lock.exclusive is not None else []
+            holders = self._points.holders(start, SHARED)
         else:
             holders = self._holders_of_points((start, end, SHARED))
         if self._span_holders[EXCLUSIVE]:
             holders += [e for e in self._span_holders[EXCLUSIVE] if e.spans.meets(start, end, EXCLUSIVE)]
         return [e for e in dict.fromkeys(holders) if e.state is not EntryState.ACTIVE and e.bound <= at]
+
+    def written_among(self, keys: list[bytes]) -> Iterable[bytes]:
+        """Return some of the keys, among them all that are locked EXCLUSIVE."""
+        return keys if self._span_holders[EXCLUSIVE] else filter(self._points.exclusive.__contains__, keys)
 
     def adopt_prepared(
         self,
@@ -628,13 +623,13 @@ class LockTable:
 
     def waiters(self) -> Iterator[Waiter]:
         """Return all waiters, oldest first."""
-        return iter(tuple(self._waiters))
+        return iter(tuple(self.queue))
 
     def waiters_of(self, entry: LockEntry) -> list[Waiter]:
         """The requests of one entry that wait."""
-        if not self._waiters:
+        if not entry.waited:
             return []
-        return [w for w in self._waiters if w.entry is entry]
+        return [w for w in self.queue if w.entry is entry]
 
     # -- splits --------------------------------------------------------------------------------------------
 
@@ -646,7 +641,7 @@ class LockTable:
         (the caller has answered the others), so they stay. An entry that became a reader may now be wounded.
         """
         right: list[LockEntry] = []
-        waiters = self._waiters
+        waiters = self.queue
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
             twin = LockEntry(entry.txn, entry.token)
@@ -670,7 +665,7 @@ class LockTable:
                 self._grant(entry, left_items)
             if has_right and self._outlives_split(twin):
                 right.append(twin)
-        self._waiters = waiters
+        self.queue = waiters
         self.pump()
         return right
 
@@ -695,11 +690,11 @@ class LockTable:
 
     @staticmethod
     def _blocks(holder: LockEntry, waiter: Waiter) -> bool:
-        return holder is not waiter.entry and not waiter.entry.may_wound(holder)
+        return bool(waiter.grace_us) or not waiter.entry.may_wound(holder)
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
-        if not self.entries and not self._waiters and not self._points:
+        if not self.entries and not self.queue and not self._points:
             return
         held: list[tuple[Item, LockEntry]] = []
         for entry in self.entries.values():
@@ -713,17 +708,14 @@ class LockTable:
             for other_item, other in held[i + 1 :]:
                 if other is not entry and items_conflict(item, other_item):
                     raise InternalError(f"invariant 1: {entry} and {other} conflict")
-        older: list[Waiter] = []
-        for waiter in self._waiters:
+        for waiter in self.queue:
             if self.entries.get(waiter.entry.attempt) is not waiter.entry:
                 raise InternalError("invariant 2: a waiter without an entry")
-            blocked = any(self._blocks(holder, waiter) for holder, _ in self._holders(waiter)) or any(
-                o.entry is not waiter.entry and self._waits_conflict(o, waiter) for o in older
-            )
-            if not blocked:
+            if not any(self._blocks(one, waiter) for one in self.holders(waiter)) and not self._older_waits(
+                waiter
+            ):
                 raise InternalError(f"invariant 5: {waiter.entry} waits for nobody")
-            older.append(waiter)
-        for key, lock in self._points.items():
-            for holder in ([lock.exclusive] if lock.exclusive is not None else []) + lock.shared:
+        for key in (*self._points.exclusive, *self._points.shared):
+            for holder in self._points.holders(key, EXCLUSIVE):
                 if key not in holder.points or self.entries.get(holder.attempt) is not holder:
                     raise InternalError(f"invariant 2: a lock on {key.hex()} has no entry")

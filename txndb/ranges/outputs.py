@@ -52,6 +52,12 @@ class NotifyWounded(NamedTuple):
     why: api.Wounded
 
 
+class SendProbe(NamedTuple):
+    """Send a probe to its target's gateway."""
+
+    probe: api.Probe
+
+
 class WakeIn(NamedTuple):
     """Call `on_time` again in about this long."""
 
@@ -104,6 +110,7 @@ class ComputeChecksum(NamedTuple):
 Output = (
     SendResponse
     | NotifyWounded
+    | SendProbe
     | WakeIn
     | RaftReady
     | StartedServing

@@ -129,11 +129,11 @@ class Waits:
         """Whether the earliest deadline has passed."""
         return now_us >= self._sweep_us
 
-    def take_overdue(self, now_us: int, next_us: int) -> list[Handle]:
-        """Remove and return the requests that timed out. `next_us` is the first deadline of a lock wait, or 0."""
+    def take_overdue(self, now_us: int, others_us: list[int]) -> list[Handle]:
+        """Remove and return the requests that timed out. `others_us` holds the next deadlines of lock waits, or 0."""
         late: list[Handle] = []
         self.at_lease, due_us = _split_overdue(self.at_lease, now_us, late)
-        dues = [next_us, due_us]
+        dues = [*others_us, due_us]
         for attempt, waiting in list(self.at_end.items()):
             self.at_end[attempt], due_us = _split_overdue(waiting, now_us, late)
             dues.append(due_us)

@@ -133,6 +133,8 @@ class Txn(ReadView, Protocol):
 
     lock_wait_us: int
     """A request for locks waits this long, then fails with `LockTimeoutError` (55P03); 0: no limit."""
+    grace_us: int
+    """It waits this long for a younger holder before it wounds it, unless they are deadlocked (rule K9)."""
     no_wound: bool
     """READ COMMITTED: wait for other such transactions instead of wounding them. Not to be set after a request."""
     asking: int

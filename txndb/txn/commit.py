@@ -27,7 +27,6 @@ from txndb.limits import (
     ENTRY_WRITE_BYTES_MAX,
     ENTRY_WRITES_MAX,
     FUTURE_US_MAX,
-    GET_KEYS_MAX,
 )
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -38,6 +37,8 @@ from txndb.txn.routing import Transmissions, raise_refusal, raise_refused
 from txndb.versions import Since
 
 BACKGROUND_TIMEOUT_US = 600_000_000
+SMALL_KEYS_MAX = 1024
+"""The most writes of a commit that takes its own locks, or is parallel. They must also fit one log entry."""
 _span_of = itemgetter(0, 1)
 
 
@@ -102,7 +103,7 @@ class Commit:
             keys = self._keys = await txn.written()
             if keys:  # the anchor's locks are freed first, one round before the others
                 self._anchor = txn.contended if txn.contended in self._writes else keys[0]
-            small = 0 < len(keys) <= GET_KEYS_MAX and self._fit_one_entry(keys)
+            small = 0 < len(keys) <= SMALL_KEYS_MAX and self._fit_one_entry(keys)
             try:
                 outcome = await self._commit(small, at_once=small)
             except _Busy:

@@ -37,7 +37,7 @@ from txndb.errors import (
     UnavailableError,
 )
 from txndb.ids import Timestamp, Token, make_attempt_id
-from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX, LOCKED_SPANS_MAX
+from txndb.limits import CHECKED_LOCKS_MAX, DEADLOCK_TIMEOUT_US, GET_KEYS_MAX, LOCKED_SPANS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, group_with_ties, tie_of
@@ -54,6 +54,7 @@ from txndb.txn.recovery import gather
 from txndb.txn.refilter import is_expression_error, refiltered
 from txndb.txn.routing import Sender
 from txndb.txn.unlocking import Locks, pop_after, spans_to_release
+from txndb.txn.upgrades import Upgrading
 from txndb.versions import Since
 
 ENDING_S: Final = 0.2
@@ -288,7 +289,7 @@ def _with_ties(keys: Sequence[bytes]) -> list[bytes]:
     return [one for key in keys for one in (key, tie_of(key))]
 
 
-class Transaction(Reads):
+class Transaction(Reads, Upgrading):
     """One attempt of a read-write transaction (`txndb.txn.api.Txn`)."""
 
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
@@ -330,7 +331,9 @@ class Transaction(Reads):
         self.lock_wait_us = gateway.limits.lock_wait_us
         """How long a request waits for its locks; 0: no limit."""
         self.no_wound = False
+        self.grace_us = DEADLOCK_TIMEOUT_US
         self.asking = 0
+        self.asked_key = b""
         self.newest_locked = Timestamp(0)
         self.passed: list[optimistic_scan.OptimisticPage] = []
         self._is_replay = age is not None
@@ -338,6 +341,8 @@ class Transaction(Reads):
         self._shared: Locks = {}
         """The keys and spans that a READ COMMITTED transaction has locked SHARED."""
         self._wait_policy = api.BLOCK
+        if age is not None and age[1] in gateway.lost_upgrades:
+            self._foreseen = gateway.lost_upgrades.pop(age[1])
         gateway.register(self)
 
     # -- what a session sees -------------------------------------------------------------------------------
@@ -502,8 +507,13 @@ class Transaction(Reads):
         writes = self.writes
         wanted = [key for key in keys if key not in writes] if writes else list(keys)
         values: dict[bytes, bytes | None] = {}
+        if lock < Lock.EXCLUSIVE:
+            self.note_read(wanted)
+        elif self._read_by:
+            self._note_upgrades(wanted)
         if wanted:
-            await self._lock_points(wanted, lock, values)
+            foreseen = self._foreseen and lock < Lock.EXCLUSIVE and not self._foreseen.isdisjoint(wanted)
+            await self._lock_points(wanted, Lock.EXCLUSIVE if foreseen else lock, values)
         if not writes:
             return [values[key] for key in keys]
         if lock is Lock.UPDATE:
@@ -513,6 +523,8 @@ class Transaction(Reads):
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE without reading them."""
         self._check_not_wounded()
+        if self._read_by:
+            self._note_upgrades(keys)
         held = self._exclusive
         for first in range(0, len(keys), GET_KEYS_MAX):
             if first:
@@ -620,7 +632,15 @@ class Transaction(Reads):
         else:
             wait_us = 1
         request = api.Get(
-            self.meta, self.token_for(descriptor), keys, asked, True, wait_us, self.no_wound, policy
+            self.meta,
+            self.token_for(descriptor),
+            keys,
+            asked,
+            True,
+            wait_us,
+            self.no_wound,
+            policy,
+            self._grace_us(),
         )
         try:
             response = await self._request_locks(keys[0], request, self._sender.deadline_us())
@@ -666,7 +686,13 @@ class Transaction(Reads):
                 briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.BLOCK
                 waits = BATCH_WAIT_US if briefly else self.lock_wait_us, self.no_wound, self._wait_policy
                 request = api.Get(
-                    self.meta, self.token_for(descriptor), part, mode, values is not None, *waits
+                    self.meta,
+                    self.token_for(descriptor),
+                    part,
+                    mode,
+                    values is not None,
+                    *waits,
+                    self._grace_us(),
                 )
                 try:
                     response = await self._request_locks(part[0], request, deadline_us)
@@ -719,7 +745,9 @@ class Transaction(Reads):
             descriptor = await self._sender.route(start, deadline_us)
             high = min(end, descriptor.end)
             token = self.token_for(descriptor)
-            request = api.LockSpan(self.meta, token, start, high, self.lock_wait_us, self._wait_policy)
+            request = api.LockSpan(
+                self.meta, token, start, high, self.lock_wait_us, self._wait_policy, self._grace_us()
+            )
             response = await self._request_locks(start, request, deadline_us)
             if isinstance(response, api.Moved):
                 continue
@@ -758,11 +786,16 @@ class Transaction(Reads):
                 else:
                     raise self.lost(response)
 
+    def _grace_us(self) -> int:
+        """Return the grace of a request. Without probes, every deadlock would last that long (K9)."""
+        return self.grace_us if self._gateway.version_in_use >= Since.WOUND_AFTER_GRACE else 0
+
     async def _request_locks(
         self, key: bytes, request: api.Get | api.Scan | api.LockSpan, deadline_us: int
     ) -> api.Response:
         """Send a lock request. If it is abandoned, it may stay in the leaseholder's queue or be granted."""
         self.asking = self._requests = self._requests + 1
+        self.asked_key = key
         try:
             return await self._sender.send(key, request, deadline_us)
         except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):
@@ -795,7 +828,18 @@ class Transaction(Reads):
             optimistic = mode == EXCLUSIVE and bool(program) and self._may_scan_optimistically()
             waits = self.lock_wait_us, self.no_wound, optimistic
             request = api.Scan(
-                self.meta, token, low, high, mode, page_limit, reverse, program, *waits, self._wait_policy
+                self.meta,
+                token,
+                low,
+                high,
+                mode,
+                page_limit,
+                reverse,
+                program,
+                *waits,
+                self._wait_policy,
+                (),
+                self._grace_us(),
             )
             try:
                 response = await self._request_locks(low, request, deadline_us)
@@ -846,7 +890,9 @@ class Transaction(Reads):
         (start, end), (lock, limit, reverse, program) = spans[0], options
         waits = self.lock_wait_us, self.no_wound, False, self._wait_policy
         token, more = self.token_for(descriptor), tuple(spans[1:LOCKED_SPANS_MAX])
-        request = api.Scan(self.meta, token, start, end, _mode(lock), limit, reverse, program, *waits, more)
+        request = api.Scan(
+            self.meta, token, start, end, _mode(lock), limit, reverse, program, *waits, more, self._grace_us()
+        )
         response = await self._request_locks(start, request, self._sender.deadline_us())
         if isinstance(response, api.Moved):
             return []
@@ -954,6 +1000,7 @@ class Transaction(Reads):
         """Mark the attempt as dead and return its error. Everything after this fails with the first reason (K7)."""
         if not self._wound:
             self._wound, self._wound_key, self._winner = reason, key, winner
+        self._note_loss(self._gateway.lost_upgrades, self._age[1])
         detail = f"Reason: {self._wound}."
         if self._winner:
             detail += f" The other transaction: {self._winner.hex()}."

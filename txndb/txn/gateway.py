@@ -16,6 +16,7 @@ from txndb.txn.api import ProgramCompiler
 from txndb.txn.forgetting import Forgetter
 from txndb.txn.optimistic_scan import OptimisticPage
 from txndb.txn.routing import Sender
+from txndb.txn.upgrades import LostUpgrades
 
 
 class Attempt(Protocol):
@@ -33,6 +34,10 @@ class Attempt(Protocol):
     newest: Timestamp
     """The newest version read or overwritten (T5)."""
     not_before: Timestamp
+    asking: int
+    """The number of its unanswered lock request, or 0 if there is none."""
+    asked_key: bytes
+    """The key by which that request was routed."""
     over: bool
     passed: list[OptimisticPage]
     """The pages that it has read without a lock on the span."""
@@ -109,6 +114,7 @@ class Gateway(Protocol):
     clock: Clock
     sender: Sender
     forgetter: Forgetter
+    lost_upgrades: LostUpgrades
     compile_program: ProgramCompiler
     limits: NodeLimits
     """How large a transaction may be, and how long it waits for a lock unless it says otherwise."""

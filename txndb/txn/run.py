@@ -30,7 +30,7 @@ async def run(
     attempts = 0
     while True:
         txn = kv.begin(age)
-        age = txn.age
+        age, txn.grace_us = txn.age, 0  # a DDL may wait for it (D2, D6), and no probe follows that wait
         try:
             return await work(txn)
         except RetryError:

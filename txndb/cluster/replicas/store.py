@@ -71,6 +71,7 @@ from txndb.ranges.outputs import (
     NeedsSnapshot,
     NotifyWounded,
     RaftReady,
+    SendProbe,
     SendResponse,
     SplitApplied,
     StartedServing,
@@ -109,6 +110,9 @@ class StoreNode(Protocol):
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
         """Notify an attempt's gateway that it was wounded."""
+
+    def send_probe(self, probe: api.Probe) -> None:
+        """Send a probe for deadlocks to its target's gateway."""
 
     def on_serving(self, replica: Replica) -> None:
         """A replica became a serving leaseholder."""
@@ -433,6 +437,9 @@ class Store:
 
     def _notify_wounded(self, slot: Slot, output: NotifyWounded) -> None:
         self._owner.wound_notice(output.entry, output.why)
+
+    def _send_probe(self, slot: Slot, output: SendProbe) -> None:
+        self._owner.send_probe(output.probe)
 
     def _wake_in(self, slot: Slot, output: WakeIn) -> None:
         """Set the replica's only timer to the earliest request. Later ones are requested again when it fires."""
@@ -1034,6 +1041,7 @@ class Store:
 _CARRIED_OUT: Final[dict[type, Any]] = {
     SendResponse: Store._answer,
     NotifyWounded: Store._notify_wounded,
+    SendProbe: Store._send_probe,
     WakeIn: Store._wake_in,
     RaftReady: Store._mark,
     StartedServing: Store._on_serving,

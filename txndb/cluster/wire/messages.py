@@ -14,7 +14,7 @@ from txndb.cluster.policy import Policy
 from txndb.errors import ProtocolError
 from txndb.ids import AttemptId, NodeId, RangeId
 from txndb.raft.types import NATURAL, AnyMessage
-from txndb.ranges.api import Request, Response
+from txndb.ranges.api import Probe, Request, Response
 from txndb.ranges.descriptor import RangeDescriptor
 
 _NODE = msgspec.Meta(ge=0, lt=1 << 32)
@@ -139,6 +139,13 @@ class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False)
     policy: Policy
 
 
+class ProbeEnvelope(msgspec.Struct, frozen=True, array_like=True, tag=30, gc=False):
+    """A probe for deadlocks, to its target's gateway (`range_id` is 0) or to a leaseholder. Since cluster version 7."""
+
+    range_id: RangeId
+    probe: Probe
+
+
 Item = (
     RaftEnvelope
     | KvRequest
@@ -153,6 +160,7 @@ Item = (
     | NotifyAgain
     | Report
     | PolicyNews
+    | ProbeEnvelope
 )
 
 _encoder = msgspec.msgpack.Encoder()

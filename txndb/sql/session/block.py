@@ -159,11 +159,12 @@ class Block:
             self.txn = services.kv.begin(age)
             self.view = self.txn
 
-    def limit_waits(self, lock_wait_us: int) -> None:
-        """Set the lock timeout. Zero selects the node's limit."""
+    def limit_waits(self, lock_wait_us: int, grace_us: int = 0) -> None:
+        """Set the lock timeout, where zero selects the node's limit, and the grace before it wounds (rule K9)."""
         self.lock_wait_us = lock_wait_us
         if self.txn is not None:
             self.txn.lock_wait_us = lock_wait_us or self.services.kv.limits.lock_wait_us
+            self.txn.grace_us = grace_us
 
     @property
     def is_sealed(self) -> bool:

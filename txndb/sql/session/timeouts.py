@@ -28,7 +28,7 @@ MS: Final = 1000
 
 
 class Timeouts:
-    """A session's timeouts, in seconds except for `lock_us`, which the key-value layer takes. Zero means no limit."""
+    """A session's timeouts, in seconds except for those that the key-value layer takes. Zero means no limit."""
 
     def __init__(self, settings: Settings) -> None:
         self.statement_s = int(settings.get("statement_timeout")) / MS
@@ -36,6 +36,7 @@ class Timeouts:
         self.idle_s = int(settings.get("idle_session_timeout")) / MS
         self.idle_transaction_s = int(settings.get("idle_in_transaction_session_timeout")) / MS
         self.lock_us = int(settings.get("lock_timeout")) * MS
+        self.deadlock_us = int(settings.get("deadlock_timeout")) * MS
         self.has_idle_timeout = bool(self.idle_s or self.idle_transaction_s or self.transaction_s)
 
     def running(self, statement_s: float, transaction_s: float) -> Bound | None:

@@ -88,7 +88,7 @@ class Transactions:
         )
         block.writes_refused = moves_on
         block.set_isolation(level)
-        block.limit_waits(self.context.waits.lock_us)
+        block.limit_waits(self.context.waits.lock_us, self.context.waits.deadlock_us)
         return block
 
     def open_implicit(self, age: Age | None = None) -> Block:
@@ -220,7 +220,7 @@ class Transactions:
         """Apply changed settings to all that follows, including the current transaction's lock waits."""
         self.context.take_settings()
         if self.current is not None:
-            self.current.limit_waits(self.context.waits.lock_us)
+            self.current.limit_waits(self.context.waits.lock_us, self.context.waits.deadlock_us)
 
     def _restore_settings(self, block: Block) -> None:
         self._end_local()

@@ -13,6 +13,8 @@ from functools import partial
 from itertools import compress
 from typing import Any, Final, TypeVar
 
+from msgspec import field
+
 from txndb.encoding.rows import join_pages, join_rows
 from txndb.errors import SqlError
 from txndb.sql.bridge import interruptible
@@ -24,6 +26,7 @@ from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.scan_spec import Program
 from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
+from txndb.txn.upgrades import UpgradeHistory, Upgrading
 
 T = TypeVar("T")
 Values = Callable[[Any, Sequence[Any], Any], Row]
@@ -108,11 +111,14 @@ class PointScan(Operator):
     decode: Callable[[bytes], Row]
     keep: Batch | None
     lock: Lock
+    upgrades: UpgradeHistory = field(default_factory=UpgradeHistory)
 
     async def collect(self, x: ExecContext) -> Rows:
         key = self.bounds.key((), x.params, x.env)
         if key is None:
             return []
+        if self.lock < Lock.EXCLUSIVE and isinstance(x.view, Upgrading):
+            self.upgrades.before_read(x.view, key)
         (value,) = await x.view.get([key], self.lock)
         if value is None:
             return []

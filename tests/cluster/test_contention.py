@@ -1,0 +1,98 @@
+"""Transactions that merely overlap all commit, and those in a deadlock do not wait out the grace (K9)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.cluster.leaseworld import NODES, LeaseWorld, dispose_worlds
+from txndb.errors import RetryError
+from txndb.sim.clients import SimConnection
+from txndb.versions import BINARY_VERSION, Since
+
+CLIENTS, TURNS = 8, 4
+
+
+@pytest.fixture(autouse=True)
+def _disposed() -> Iterator[None]:
+    yield
+    dispose_worlds()
+
+
+def accounts(*, apart: bool, version: int = BINARY_VERSION) -> LeaseWorld:
+    """Three rows, in one range or each in its own."""
+    world = LeaseWorld(binary_version=version)
+    world.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (0, 0), (1, 0), (2, 0)")
+    if apart:
+        world.at(1, "ALTER TABLE t SPLIT AT VALUES (1), (2)")
+    return world
+
+
+def add(key: int) -> str:
+    return f"UPDATE t SET v = v + 1 WHERE k = {key}"
+
+
+def count_losses(world: LeaseWorld, statements: Callable[[int], list[str]], nodes: int = NODES) -> int:
+    """Let all clients run their transactions at the same time, without retries."""
+
+    async def client(number: int, session: SimConnection) -> int:
+        losses = 0
+        for _ in range(TURNS):
+            try:
+                for sql in ("BEGIN", *statements(number), "COMMIT"):
+                    await session.execute(sql)
+                    await asyncio.sleep((CLIENTS - number) / 2000)  # the older are the slower
+            except RetryError:
+                losses += 1
+                await session.execute("ROLLBACK")
+        return losses
+
+    sessions = [world.connect(1 + number % nodes) for number in range(CLIENTS)]
+    return sum(map(world.finish, [world.start(client(*each)) for each in enumerate(sessions)]))
+
+
+@pytest.mark.parametrize("version", [BINARY_VERSION, Since.WOUND_AFTER_GRACE - 1])
+def test_children_that_count_themselves_in_their_parent_lose_only_in_an_older_cluster(version: int) -> None:
+    world = accounts(apart=True, version=version)
+    world.at(1, "CREATE TABLE child (parent INT REFERENCES t)")
+    losses = count_losses(world, lambda _: ["INSERT INTO child VALUES (1)", add(1)])
+    assert (losses == 0) == (version == BINARY_VERSION)
+    assert world.at(2, "SELECT v, (SELECT count(*) FROM child) FROM t WHERE k = 1") == [
+        (CLIENTS * TURNS - losses,) * 2
+    ]
+
+
+def test_transfers_in_the_order_of_their_keys_lose_nothing() -> None:
+    pairs = [(0, 1), (1, 2), (0, 2)]
+    assert count_losses(accounts(apart=True), lambda number: [add(key) for key in pairs[number % 3]]) == 0
+
+
+@pytest.mark.parametrize("apart", [False, True], ids=["one range", "three ranges"])
+def test_a_deadlock_ends_however_long_the_grace_is_and_the_oldest_wins(apart: bool) -> None:
+    world = accounts(apart=apart)
+    sessions = [world.connect(number) for number in (1, 2, 3)]
+    for key, session in enumerate(sessions):
+        world.execute(session, "SET deadlock_timeout = '1h'", "BEGIN", add(key))
+    oldest = world.start(sessions[0].execute(add(1)))
+    world.wait(3)
+    assert not oldest.done()
+    second, third = (world.start(sessions[key].execute(add((key + 1) % 3))) for key in (1, 2))
+    world.finish(oldest, bound_s=0.3)
+    world.execute(sessions[0], "COMMIT")
+    world.finish(third)
+    world.execute(sessions[2], "COMMIT")
+    with pytest.raises(RetryError):
+        world.finish(second)
+        world.execute(sessions[1], "COMMIT")
+
+
+def test_a_statement_whose_rows_are_updated_next_locks_them_at_once_until_that_stops() -> None:
+    world = accounts(apart=False)
+    read = "SELECT v FROM t WHERE k = 0"
+    assert count_losses(world, lambda _: [read, add(0)], nodes=1) > 0
+    assert count_losses(world, lambda _: [read, add(0)], nodes=1) == 0
+    count_losses(world, lambda _: [read], nodes=1)
+    for reader in (world.connect(1), world.connect(1)):
+        world.execute(reader, "SET lock_timeout = '10ms'", "BEGIN", read)

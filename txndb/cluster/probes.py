@@ -1,0 +1,34 @@
+"""Carries probes for deadlocks (rule K9, `txndb.ranges.deadlocks`): from a leaseholder to the gateway of a holder, and
+from there to the range in which that transaction waits. A probe that finds a stale route is dropped, and renewed."""
+
+from __future__ import annotations
+
+import asyncio
+
+from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import ProbeEnvelope
+from txndb.ids import NodeId, RangeId
+from txndb.ranges.descriptor import node_of
+
+
+def send_probe(node: NodeRole, to: NodeId, envelope: ProbeEnvelope) -> None:
+    """Deliver a probe in a later turn of the loop, even to this node."""
+    if to == node.node:
+        asyncio.get_running_loop().call_soon(on_probe, node, to, envelope)
+    else:
+        node.send(to, envelope)
+
+
+def on_probe(node: NodeRole, sender: NodeId, envelope: ProbeEnvelope) -> None:
+    """Handle a probe as a leaseholder, or as a gateway."""
+    probe = envelope.probe
+    if envelope.range_id != RangeId(0):
+        slot = node.store.slots.get(envelope.range_id)
+        if slot is not None and slot.replica.leaseholder is not None:
+            slot.replica.leaseholder.on_probe(probe)
+            node.store.process_outputs(slot.replica)
+        return
+    txn = node.transactions.get(probe.target.attempt)
+    route = node.sender.cache.find(txn.asked_key) if txn is not None and txn.asking else None
+    if route is not None:
+        send_probe(node, node_of(route.leader), ProbeEnvelope(route.descriptor.range_id, probe))

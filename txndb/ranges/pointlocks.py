@@ -1,0 +1,97 @@
+"""The holders of the point locks in one range, by key.
+
+Most requests name points, which dictionaries serve without an object per lock. The keys are kept in order only while
+requests for spans need that, or there are so many that sorting them for one would stall the node.
+
+Invariant: a key has one exclusive holder, or shared ones, or is absent from both dictionaries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import chain
+from typing import Generic, TypeVar
+
+from sortedcontainers import SortedList
+
+from txndb.ranges.lockitems import EXCLUSIVE
+
+Holder = TypeVar("Holder")
+
+UNORDERED_MAX = 64
+"""This many keys are searched without keeping them in order."""
+REBUILD_POINTS_MIN = 1024
+"""More keys than this are always kept in order, and are removed by sorting the rest anew."""
+
+
+class PointLocks(Generic[Holder]):
+    """Point locks by key. Callers may read `exclusive` and `shared`."""
+
+    __slots__ = ("_order", "exclusive", "shared")
+
+    def __init__(self) -> None:
+        self.exclusive: dict[bytes, Holder] = {}
+        self.shared: dict[bytes, list[Holder]] = {}
+        self._order: SortedList | None = None
+
+    def __len__(self) -> int:
+        return len(self.exclusive) + len(self.shared)
+
+    def add(self, holder: Holder, keys: Collection[bytes], mode: int) -> None:
+        """Lock distinct keys on which the holder has no lock yet, and no other holder a conflicting one."""
+        shared = self.shared
+        if self._order is not None:
+            self._order.update([key for key in keys if key not in shared])
+        if mode == EXCLUSIVE:
+            self.exclusive.update(dict.fromkeys(keys, holder))
+        else:
+            for key in keys:
+                if key in shared:
+                    shared[key].append(holder)
+                else:
+                    shared[key] = [holder]
+        if self._order is None and len(self.exclusive) + len(shared) > REBUILD_POINTS_MIN:
+            self._order = SortedList(chain(self.exclusive, shared))
+
+    def upgrade(self, holder: Holder, key: bytes) -> None:
+        """Make the lock of a key's only shared holder exclusive."""
+        del self.shared[key]
+        self.exclusive[key] = holder
+
+    def remove(self, holder: Holder, points: dict[bytes, int]) -> None:
+        """Release these locks, each given with its mode."""
+        exclusive, shared = self.exclusive, self.shared
+        for key, mode in points.items():
+            if mode == EXCLUSIVE:
+                del exclusive[key]
+            else:
+                shared[key].remove(holder)
+                if not shared[key]:
+                    del shared[key]
+        if self._order is not None:
+            left = len(self)
+            if left <= UNORDERED_MAX:
+                self._order = None
+            elif len(points) >= max(left, REBUILD_POINTS_MIN):  # one by one, a bulk load's keys take a second
+                self._order = SortedList(chain(exclusive, shared))
+            else:
+                for key in points:
+                    if key not in shared:
+                        self._order.remove(key)
+
+    def holders(self, key: bytes, mode: int) -> list[Holder]:
+        """Return the holders of a key that conflict with a lock of `mode`."""
+        if key in self.exclusive:
+            return [self.exclusive[key]]
+        return self.shared[key][:] if mode == EXCLUSIVE and key in self.shared else []
+
+    def between(self, start: bytes, end: bytes) -> tuple[int, Iterable[bytes]]:
+        """Return the number of locked keys in [start, end), and the keys in order."""
+        if self._order is None:
+            every = chain(self.exclusive, self.shared)
+            if len(self) <= UNORDERED_MAX:
+                found = sorted([key for key in every if start <= key < end])
+                return len(found), found
+            self._order = SortedList(every)
+        low, high = self._order.bisect_left(start), self._order.bisect_left(end)
+        return high - low, self._order.islice(low, high)
