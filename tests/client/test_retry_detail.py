@@ -12,6 +12,7 @@ def test_a_lost_transaction_names_table_key_other_and_reason() -> None:
         cursor = older.cursor()
         cursor.execute("CREATE TABLE accounts (owner text, id int, v int, PRIMARY KEY (owner, id))")
         cursor.execute("INSERT INTO accounts VALUES ('ann', 1, 0), ('bob', 2, 0)")
+        cursor.execute("SET deadlock_timeout = '1ms'")
         older.commit()
         cursor.execute("UPDATE accounts SET v = 1 WHERE owner = 'ann' AND id = 1")
         other = younger.cursor()

@@ -57,6 +57,8 @@ def test_a_commit_that_was_sent_and_lost_does_not_outlive_what_ends_its_statemen
     leader = next(number for number in (1, 3) if any(True for _ in world.node(number).store.leaders()))
     older = _session(world, leader)
     world.finish(_start(world, older.execute("BEGIN"), leader))
+    (begun,) = world.node(leader).transactions.values()
+    begun.grace_us = 0  # type: ignore[attr-defined]  # it wounds before the commit arrives (K9)
     session, transactions = _session(world), world.node(GATEWAY).transactions
     if how == "statement_timeout":
         world.finish(_start(world, session.execute("SET statement_timeout = '50ms'")))

@@ -655,7 +655,7 @@ class Leaseholder:
         if self.locks.acquire(entry, items, (handle, request), due_us, request.grace_us):
             return True
         if request.grace_us:
-            self._waits.look_at(now_us + PROBE_US_MIN)
+            self._waits.look_at(now_us + min(PROBE_US_MIN, request.grace_us))
         if due_us:
             self._waits.look_at(due_us)
         self._deadlocks.on_wait(entry, now_us)

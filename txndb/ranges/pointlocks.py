@@ -8,7 +8,7 @@ Invariant: a key has one exclusive holder, or shared ones, or is absent from bot
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import Generic, TypeVar
 
@@ -94,4 +94,9 @@ class PointLocks(Generic[Holder]):
                 return len(found), found
             self._order = SortedList(every)
         low, high = self._order.bisect_left(start), self._order.bisect_left(end)
-        return high - low, self._order.islice(low, high)
+        return high - low, self._walk(self._order, low, high)
+
+    @staticmethod
+    def _walk(order: SortedList, low: int, high: int) -> Iterator[bytes]:
+        """Find the positions only if the keys are wanted."""
+        yield from order.islice(low, high)

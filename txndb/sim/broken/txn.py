@@ -7,12 +7,15 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.ids import Timestamp, Token
+from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
 from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.commit import Commit
 from txndb.txn.coordinator import SnapshotReads, Transaction
 
+_fence = recovery.fence
+_record = Commit._record
 _fix = SnapshotReads.fix
 _remember = Transaction._remember
 _rollback_to = Transaction.rollback_to
@@ -62,6 +65,31 @@ async def _drop_prepared(sender: Any, attempt: Any, anchor: bytes, own: Any, dea
     await recovery.resolve(sender, attempt, Timestamp(0), [own], (b"", b""), deadline_us)
 
 
+async def _record_last(self: Commit, at: Timestamp, deadline_us: int) -> api.Outcome:
+    """M8: the participants of a parallel commit resolve before its decision is recorded."""
+    others = [span for span in self._asked if not span[0] <= self._anchor <= span[1]]
+    await recovery.resolve(self._sender, self._txn.attempt, at, others, (b"", b""), deadline_us)
+    return await _record(self, at, deadline_us)
+
+
+async def _fence_first_key(
+    sender: Any, attempt: Any, keys: list[bytes], deadline_us: int
+) -> Timestamp | None:
+    """M8: recovery takes one prepared key for all."""
+    return await _fence(sender, attempt, keys[:1], deadline_us)
+
+
+async def _answer_at_once(self: Commit, at: Timestamp) -> api.Outcome:
+    """M8: the gateway answers a parallel commit without commit wait."""
+    self._undecided = True
+    return api.Outcome(api.COMMITTED, at, [])
+
+
+async def _assume_aborted(self: Commit) -> None:
+    """K2, M8: a refusal is taken as final, and the anchor is not asked first."""
+    self._in_doubt = False
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "T4": [Variant(Commit, "_candidate", _candidate_by_clock)],
     "T5": [Variant(Commit, "_candidate", _candidate_by_clock)],
@@ -69,6 +97,10 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K2": [Variant(Transaction, "lock", _lock_shared)],
     "K7": [Variant(Transaction, "rollback_to", _forgive)],
     "M7": [Variant(recovery, "recover", _drop_prepared)],
+    "M8-order": [Variant(Commit, "_record", _record_last)],
+    "M8-keys": [Variant(recovery, "fence", _fence_first_key)],
+    "M8-wait": [Variant(Commit, "_after_commit_wait", _answer_at_once)],
+    "K2-final": [Variant(Commit, "_unless_aborted", _assume_aborted)],
     "passed": [Variant(Transaction, "validate_optimistic", lambda self, at: asyncio.sleep(0))],
     "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_every_read)],
 }

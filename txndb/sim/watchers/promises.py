@@ -35,11 +35,13 @@ from txndb.ranges.command import (
     OnePhaseCommand,
     PrepareCommand,
 )
+from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Handle, Leaseholder
 from txndb.ranges.outputs import MergeApplied, Output, SendResponse
 from txndb.ranges.replica import QUIESCE_TICKS, Replica
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
+from txndb.sim.watchers.parallel import ParallelCommits
 from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
 
 
@@ -50,6 +52,7 @@ class Promises:
         """`problem` receives each violation. `clocks_hold` means that no clock is ever off by more than E."""
         self._problem = problem
         self._clocks_hold = clocks_hold
+        self.parallel = ParallelCommits(problem)
         self._terms: dict[RangeId, tuple[int, str]] = {}
         """Range -> the latest term in which a read was answered, and by whom."""
         self._read_ts: dict[RangeId, Timestamp] = {}
@@ -215,6 +218,7 @@ class WatchedReplica(Replica):
 
     def propose(self, command: Command) -> int:
         index = super().propose(command)
+        self._promises.parallel.on_proposal(self._name, command)
         holder = self.leaseholder
         fixing = OnePhaseCommand | PrepareCommand | DecideCommand | IngestCommand | FixBoundCommand
         staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # bounded afterwards
@@ -229,6 +233,8 @@ class WatchedReplica(Replica):
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         holder = self.leaseholder
+        sender = handle[0] if isinstance(handle, tuple) else node_of(self.replica_id)
+        self._promises.parallel.on_request(sender, request)
         response = super().handle(request, handle)
         if holder is not None and isinstance(response, api.Values | api.Rows | api.Ok):
             if isinstance(request, api.SnapshotGet | api.SnapshotScan | api.Validate):
@@ -248,7 +254,11 @@ class WatchedReplica(Replica):
 
     def apply(self, entries: Sequence[Entry]) -> None:
         self._known = self.state.max_applied_ts if self.state is not None else Timestamp(0)
+        state = self.state
+        prepared = dict(state.prepares) if state is not None else {}
         super().apply(entries)
+        if state is not None:
+            self._promises.parallel.on_applied(self._name, state, prepared)
         findings = (*judge_commit(self.raft, entries), *self._closed_reads.judge(self))
         self._promises.on_placement(self._name, self.range_id, findings)
         self._locked.has_come()

@@ -1,0 +1,81 @@
+"""Watches parallel commits across all machines of a running world (rule M8).
+
+A client sees a broken sub-rule only if its gateway dies within one round of consensus. An observer of what every
+replica applies sees it in any commit, or in any recovery:
+
+1. The decision is recorded only when every listed key has been prepared, and at the highest of their bounds.
+2. No participant resolves before the decision is recorded.
+3. Unless its own gateway asked for that, an attempt is not aborted at its prepared anchor if all its keys are ever
+   prepared, whether earlier or later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from txndb.ids import AttemptId, Timestamp
+from txndb.ranges import api
+from txndb.ranges.command import Command, OnePhaseCommand, PrepareCommand, ResolveCommand
+from txndb.ranges.state import PreparedAttempt, RangeState
+
+
+class Observed:
+    """What the world knows of one parallel commit."""
+
+    def __init__(self, gateway: int) -> None:
+        self.gateway = gateway
+        self.listed: list[bytes] = []
+        self.bounds: dict[bytes, Timestamp] = {}
+        """The keys that have been prepared. Each has the bound of its first prepare."""
+        self.decided = self.given_up = self.aborted = False
+
+    def is_prepared(self) -> bool:
+        return bool(self.listed) and all(key in self.bounds for key in self.listed)
+
+
+class ParallelCommits:
+    """The parallel commits of one world."""
+
+    def __init__(self, problem: Callable[[str], None]) -> None:
+        self._problem = problem
+        self._attempts: dict[bytes, Observed] = {}
+
+    def on_request(self, sender: int, request: api.Request) -> None:
+        """A replica has received a request from this node."""
+        if isinstance(request, api.Recover) and (seen := self._attempts.get(request.attempt)) is not None:
+            seen.given_up |= request.force and sender == seen.gateway
+
+    def on_proposal(self, name: str, command: Command) -> None:
+        """A leaseholder has proposed a command (promise 2)."""
+        if isinstance(command, PrepareCommand) and command.parallel:
+            self._attempts.setdefault(command.txn.attempt, Observed(command.txn.gateway))
+        elif isinstance(command, OnePhaseCommand):  # a late copy, which may commit the attempt by itself
+            self._attempts.pop(command.attempt, None)
+        elif isinstance(command, ResolveCommand) and command.at:
+            seen = self._attempts.get(command.attempt)
+            if seen is not None and not seen.decided:
+                self._report(name, command.attempt, "is resolved before its decision is recorded")
+
+    def on_applied(self, name: str, state: RangeState, before: dict[bytes, PreparedAttempt]) -> None:
+        """A replica, which had these prepare records, has applied entries (promises 1 and 3)."""
+        for attempt, record in {**before, **state.prepares}.items():
+            seen = self._attempts.get(attempt)
+            if seen is None or seen.decided:
+                continue
+            seen.listed = seen.listed or record.listed
+            for key, _ in record.writes:
+                seen.bounds.setdefault(key, record.bound)
+            if attempt not in state.prepares and state.descriptor.contains(record.anchor):
+                outcome = state.outcome(AttemptId(attempt), record.anchor)
+                seen.aborted |= outcome is not None and outcome.status == api.ABORTED
+            if seen.aborted and not seen.given_up and seen.is_prepared():
+                self._report(name, attempt, "is aborted by recovery, and all its keys were prepared")
+        for attempt, decision in state.decisions.items():
+            seen = self._attempts.get(attempt)
+            if seen is not None and not seen.decided:
+                seen.decided = True
+                if not seen.is_prepared() or decision.at != max(seen.bounds.values()):
+                    self._report(name, attempt, f"is decided at {decision.at}, with the bounds {seen.bounds}")
+
+    def _report(self, name: str, attempt: bytes, what: str) -> None:
+        self._problem(f"promises: on {name}, the parallel commit {attempt.hex()} {what}")
