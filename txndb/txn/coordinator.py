@@ -826,21 +826,8 @@ class Transaction(Reads, Upgrading):
             page_limit = left + len(overlay) if left else 0
             token = self.token_for(descriptor)
             optimistic = mode == EXCLUSIVE and bool(program) and self._may_scan_optimistically()
-            waits = self.lock_wait_us, self.no_wound, optimistic
-            request = api.Scan(
-                self.meta,
-                token,
-                low,
-                high,
-                mode,
-                page_limit,
-                reverse,
-                program,
-                *waits,
-                self._wait_policy,
-                (),
-                self._grace_us(),
-            )
+            waits = self.lock_wait_us, self.no_wound, optimistic, self._wait_policy, (), self._grace_us()
+            request = api.Scan(self.meta, token, low, high, mode, page_limit, reverse, program, *waits)
             try:
                 response = await self._request_locks(low, request, deadline_us)
             except TxndbError as error:
