@@ -113,6 +113,11 @@ class FakeSession:
     def attach(self, connection, on_end) -> None:
         self.client = connection.client
 
+    in_transaction = True  # so nothing takes the short path
+
+    def prepare_cached(self, sql, param_oids) -> None:
+        return None
+
     def enable_streaming(self) -> None:
         pass
 

@@ -13,7 +13,7 @@ from sortedcontainers import SortedDict
 
 from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import join_rows
-from txndb.errors import KeyExistsError, RetryError
+from txndb.errors import RetryError
 from txndb.ids import Timestamp, make_timestamp
 from txndb.limits import NodeLimits
 from txndb.storage.mvcc import ScanReducer
@@ -161,7 +161,6 @@ class FakeTxn:
         self.keys_read: dict[bytes, None] = {}
         self.spans_read: list[tuple[bytes, bytes]] = []
         self.locked: dict[bytes, Lock] = {}
-        self.absent: list[bytes] = []
         self.done = False
         self.sealed = False
         self.newest = self.newest_locked = Timestamp(0)
@@ -265,14 +264,6 @@ class FakeTxn:
         self._check_lost()
         self.locked.update((key, Lock.EXCLUSIVE) for key in keys)
 
-    async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
-        await self.get(keys, lock)
-        return {key: self.kv.read(key, self._start) for key in keys}
-
-    def expect_absent(self, keys: Sequence[bytes]) -> None:
-        self.absent += keys
-        self.keys_read.update(dict.fromkeys(keys))
-
     async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         return False
 
@@ -317,8 +308,6 @@ class FakeTxn:
         assert not self.done
         self._check_lost()
         self.done = True
-        if any(self.kv.read(key, self._start) is not None for key in self.absent):
-            raise KeyExistsError("a key that was expected to be absent exists")
         if not self.writes:
             return Timestamp(0)
         if self.kv.fail_commits:

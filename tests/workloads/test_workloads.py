@@ -33,6 +33,7 @@ DONE: dict[str, set[str]] = {
     "queue": {"dequeue", "drain", "enqueue"},
     "restarts": {"generate", "move", "read"},
     "rw": {"txn"},
+    "batches": {"read", "write", "cas"},
     "paths": {"insert", "read"},
     "skew": {"insert", "read"},
     "sequential": {"read", "write"},
@@ -163,6 +164,7 @@ WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
     ("g2", _BROKEN, [*_one(0, "insert", [0, [1, None]], [0, [1, None]]), *_one(1, "read", None, [0, 0])]),
     ("mutex", _BROKEN, [*_one(0, "acquire", None, None, 0), *_one(1, "acquire", None, None, 0)]),
     ("unique-ids", _BROKEN, [*_one(0, "generate", None, 1, 0), *_one(1, "generate", None, 1, 0)]),
+    ("batches", _STALE, [*_one(0, "write", 1, 1, 0), *_one(1, "read", None, None, 0)]),
     ("register", _STALE, [*_one(0, "write", 1, 1, (0, 0)), *_one(1, "read", None, None, (0, 0))]),
     ("register", _BROKEN, [*_one(0, "write", 1, 1, (0, 0)), *_one(1, "read", None, 9, (0, 0))]),
     (

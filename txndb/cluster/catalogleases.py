@@ -293,6 +293,9 @@ class NodeLeases:
             held.users[user] = None
         return user
 
+    def current_catalog(self) -> Catalog | None:
+        return None if self._held is None else self._held.catalog
+
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
         """Return a share, waiting for an acquisition if there is no lease."""
         while True:

@@ -395,6 +395,10 @@ class Node:
 
     # -- what gateways share (`Gateway`, `KV`) -------------------------------------------------------------
 
+    def range_id_of(self, key: bytes) -> int:
+        route = self.cache.find(key)
+        return 0 if route is None else route.descriptor.range_id
+
     def begin(self, age: tuple[Timestamp, bytes] | None = None) -> Txn:
         """Start an attempt."""
         return Transaction(self, age)

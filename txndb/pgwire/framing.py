@@ -156,6 +156,11 @@ class Framer(Generic[M]):
         """The number of buffered bytes of an unfinished message."""
         return len(self._buffer)
 
+    @property
+    def is_between_messages(self) -> bool:
+        """Whether the next byte begins a message that will be decoded."""
+        return not (self._buffer or self._dropping or self._dead)
+
     def feed(self, data: bytes) -> list[M | Malformed]:
         """Return the messages that `data` completes, in order."""
         buffer = self._buffer

@@ -180,6 +180,9 @@ _FLUSH: Final = Flush()
 _COPY_DONE: Final = CopyDone()
 _TERMINATE: Final = Terminate()
 _FUNCTION_CALL: Final = FunctionCall()
+_RUN_PORTAL: Final[list[FrontendMessage | Malformed]] = [Describe("P", ""), Execute("", 0), _SYNC]
+_RUN_PORTAL_BYTES: Final = b"D\0\0\0\6P\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\4"
+"""Most clients end each statement with these messages, so they are not decoded each time."""
 
 
 def _query(data: bytes, at: int, stop: int) -> FrontendMessage:
@@ -320,7 +323,11 @@ class FrontendParser:
     def feed(self, data: bytes) -> list[FrontendMessage | Malformed]:
         """Return the messages that `data` completes, in order. Invalid input never raises."""
         if self._started:
-            return self._framer.feed(data)
+            framer = self._framer
+            if not data.endswith(_RUN_PORTAL_BYTES):
+                return framer.feed(data)
+            messages = framer.feed(data[: -len(_RUN_PORTAL_BYTES)])
+            return messages + (_RUN_PORTAL if framer.is_between_messages else framer.feed(_RUN_PORTAL_BYTES))
         if self._dead:
             return []
         out: list[FrontendMessage | Malformed] = []

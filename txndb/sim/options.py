@@ -61,7 +61,9 @@ LOCK_WORKLOADS_SHARE: Final = 0.2
 PATHS: Final = "paths"
 """The workload of access paths and join methods. It is drawn from a stream of its own too."""
 PATHS_SHARE: Final = 0.06
-SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS)
+BATCHES: Final = "batches"
+BATCHES_SHARE: Final = 0.12
+SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES)
 """Workloads only a whole SQL database can run."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -262,6 +264,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
     locks = derive(seed, "options/locks")
     if sql and derive(seed, PATHS).random() < PATHS_SHARE:
         return PATHS
+    if sql and derive(seed, BATCHES).random() < BATCHES_SHARE:
+        return BATCHES
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 

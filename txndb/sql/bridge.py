@@ -29,6 +29,10 @@ T = TypeVar("T")
 G = TypeVar("G", bound=greenlet)
 
 
+class CannotWaitError(FeatureNotSupportedError):
+    """A function has to wait, but its statement does not run on a greenlet."""
+
+
 class _BridgeGreenlet(greenlet):
     """A greenlet that passes its parent either a value for the task to yield or a `partial` to run on a new one."""
 
@@ -57,7 +61,7 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine from synchronous code and return its result. The node's other tasks run meanwhile."""
     if not is_bridged():
         work.close()
-        raise FeatureNotSupportedError("functions that may have to wait cannot be used here")
+        raise CannotWaitError("functions that may have to wait cannot be used here")
     try:
         yielded = work.send(None)
         while True:

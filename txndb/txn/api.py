@@ -245,6 +245,9 @@ class KV(Protocol):
     def version_in_use(self) -> int:
         """The cluster version, which all members understand."""
 
+    def range_id_of(self, key: bytes) -> int:
+        """Return the id of the range that probably holds a key, or 0 if none is known."""
+
     def begin(self, age: tuple[Timestamp, bytes] | None = None) -> Txn:
         """Start an attempt; `age` is given when a transaction is replayed."""
 

@@ -9,6 +9,7 @@ from typing import Final
 from txndb.workloads.api import Workload as Workload
 from txndb.workloads.append import Append
 from txndb.workloads.bank import Bank
+from txndb.workloads.batches import Batches
 from txndb.workloads.comments import Comments
 from txndb.workloads.counter import Counter
 from txndb.workloads.cycle import Cycle
@@ -32,6 +33,7 @@ from txndb.workloads.uniqueids import UniqueIds
 MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "append": Append,
     "bank": Bank,
+    "batches": Batches,
     "comments": Comments,
     "counter": Counter,
     "cycle": Cycle,

@@ -42,6 +42,7 @@ from txndb.pgwire.framing import Malformed
 from txndb.server.pg.contract import NewSession, WirePrepared, WireResult, WireSession, WireTimeout
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import CodecCache, Shape
+from txndb.server.pg.shortpath import ShortPath
 from txndb.server.pg.startup import (
     error_response,
     greeting,
@@ -113,6 +114,11 @@ class PgConnection:
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
         self._terminated = False
+        self._short_path: ShortPath | None = None
+        self._is_idle = False
+        """Whether the task waits for a message without a timeout."""
+        self._was_declined = False
+        """Whether the message at the head of the queue is known not to take the short path."""
         self.process_id = 0
         self.secret = 0
 
@@ -130,6 +136,30 @@ class PgConnection:
         task = loop.create_task(self._serve(self._server.handshake(self.stream, transport)))
         self._server.track(task, self)
         task.add_done_callback(self._on_task_done)
+
+    def take_messages(self) -> bool:
+        """Handle queued messages without the task, if it is idle. Return False if some are left for it."""
+        if not self._is_idle or self.stream.writing_paused:
+            return False
+        self._was_declined = not self._take_short_path()
+        return not self._was_declined
+
+    def _take_short_path(self) -> bool:
+        """Submit the next statement to a batch, and return whether that was possible."""
+        session, queue = self._session, self.stream.queue
+        assert session is not None and self._short_path is not None
+        if self._skipping or self._portals or self._close_requested or session.in_transaction:
+            return False
+        if type(queue[0]) is frontend.Parse and len(queue) > 1 and self._parse_cached(queue[0]):
+            queue.popleft()
+        return self._short_path.submit()
+
+    def _finish_short_path(self, body: bytes, error: Exception | None) -> None:
+        assert self._session is not None
+        if self._session.notices and error is None:
+            self._send_notices()
+        self._out.append(body if error is None else error_response(self._statement_error(error)))
+        self._send_ready()
 
     def _on_startup_timeout(self) -> None:
         self.stream.hang_up(
@@ -204,10 +234,10 @@ class PgConnection:
                 if self.process_id:
                     self._server.unregister(self.process_id)
 
-    async def _next_while_idle(self, bound: WireTimeout) -> Any:
+    async def _wait_while_idle(self, bound: WireTimeout) -> None:
         """Wait for an idle client's next message, and end the connection at the session's idle timeout."""
         try:
-            return await self.stream.next_within(bound)
+            self.stream.queue.appendleft(await self.stream.next_within(bound))
         except SessionTimeoutError as error:
             self._end_with(error)
 
@@ -296,20 +326,35 @@ class PgConnection:
         queue = stream.queue
         session = self._session
         assert session is not None
+        self._short_path = ShortPath(
+            stream, session, self._server.codecs, self._statements, self._finish_short_path
+        )
         turn = 0
         while True:
             if stream.gone:
                 raise GoneError  # The running statement was cancelled, so queued messages must not run either.
-            if queue:
-                turn += 1
-                if turn >= MESSAGES_PER_TURN:
-                    turn = 0
-                    await asyncio.sleep(0)
-                message = queue.popleft()
-            else:
+            if not queue:
                 turn = 0
-                bound = session.idle_timeout()
-                message = await (stream.next() if bound is None else self._next_while_idle(bound))
+                if (bound := session.idle_timeout()) is not None:
+                    await self._wait_while_idle(bound)
+                    continue
+                self._is_idle = True
+                await stream.wait()
+                self._is_idle = False
+                if stream.writing_paused:
+                    await stream.drain()
+                continue
+            turn += 1
+            if turn >= MESSAGES_PER_TURN:
+                turn = 0
+                await asyncio.sleep(0)
+                continue
+            if not self._was_declined and self._take_short_path():
+                await stream.wait_for_release()
+                if stream.writing_paused:
+                    await stream.drain()
+                continue
+            message, self._was_declined = queue.popleft(), False
             kind = type(message)
             if self._skipping and kind not in _NOT_SKIPPED and not (kind is Malformed and message.fatal):
                 continue
@@ -340,7 +385,21 @@ class PgConnection:
         self._send_error(error)
         self.stream.flush()
 
-    async def _on_parse(self, message: frontend.Parse) -> None:
+    def _on_parse(self, message: frontend.Parse) -> Awaitable[None] | None:
+        return None if self._parse_cached(message) else self._parse(message)
+
+    def _parse_cached(self, message: frontend.Parse) -> bool:
+        """Replace the unnamed statement by one whose plan is cached, or return False."""
+        assert self._session is not None
+        if message.name or "" not in self._statements:
+            return False
+        prepared = self._session.prepare_cached(message.sql, message.param_oids)
+        if prepared is None or len(prepared.param_oids) > self._limits.parameters:
+            return False
+        self._add_statement(message, prepared)
+        return True
+
+    async def _parse(self, message: frontend.Parse) -> None:
         assert self._session is not None
         name = message.name
         limits = self._limits
@@ -353,8 +412,11 @@ class PgConnection:
         if len(prepared.param_oids) > limits.parameters:
             self._session.close_prepared(name)
             raise LimitError(f"a statement may have at most {limits.parameters} parameters")
+        self._add_statement(message, prepared)
+
+    def _add_statement(self, message: frontend.Parse, prepared: WirePrepared) -> None:
         reads_names = self._server.codecs.any_reads_names(prepared.param_oids)
-        self._statements[name] = _Statement(message.sql, prepared, reads_names)
+        self._statements[message.name] = _Statement(message.sql, prepared, reads_names)
         self._out.append(backend.PARSE_COMPLETE)
 
     def _on_bind(self, message: frontend.Bind) -> Awaitable[None] | None:

@@ -47,6 +47,9 @@ class StreamConsumer(Protocol):
     def on_lost(self) -> None:
         """Called when the connection is lost."""
 
+    def take_messages(self) -> bool:
+        """Called when messages have arrived. It returns True if it has held the stream, and needs no waking."""
+
     def before_wait(self) -> None:
         """Called before each wait for a message. It raises `GoneError` to end the connection."""
 
@@ -70,6 +73,9 @@ class PgStream(asyncio.Protocol):
         self._reading_paused = False
         self.writing_paused = False
         self.gone = False
+        self.is_held = False
+        """Whether the messages at the head of the queue are being handled outside the consumer's task."""
+        self._awaits_release = False
         self._encoding: Encoding | None = None
         self._liveness_timer: asyncio.TimerHandle | None = None
         self.on_handshake: Callable[[bytes], None] | None = None
@@ -111,8 +117,24 @@ class PgStream(asyncio.Protocol):
             self._reading_paused = True
             assert self._transport is not None
             self._transport.pause_reading()
-        if queue and self._waiter is not None:
+        waiter = self._waiter
+        if (
+            queue
+            and waiter is not None
+            and not (self.is_held or waiter.done() or self._consumer.take_messages())
+        ):
+            waiter.set_result(None)
+
+    def release(self, handled: int) -> None:
+        """End a hold, in which this many messages were handled. Wake the consumer if it has anything to do."""
+        self.is_held = False
+        queue = self.queue
+        for _ in range(handled):
+            queue.popleft()
+        if queue or self._awaits_release or self._reading_paused or self.writing_paused:
             self.wake()
+        else:
+            self._queued_bytes = 0
 
     def eof_received(self) -> bool:
         self._lost()
@@ -142,7 +164,10 @@ class PgStream(asyncio.Protocol):
 
     def wake(self) -> None:
         """Wake the consumer, so that it checks again whether the connection should end."""
-        if self._waiter is not None and not self._waiter.done():
+        if self.is_held:
+            self._awaits_release = True
+        elif self._waiter is not None and not self._waiter.done():
+            self._awaits_release = False
             self._waiter.set_result(None)
 
     @property
@@ -165,20 +190,30 @@ class PgStream(asyncio.Protocol):
 
     async def next(self) -> Any:
         """Wait for the next message."""
-        queue = self.queue
-        while not queue:
-            if self.gone:
-                raise GoneError
-            self._queued_bytes = 0
-            if self._reading_paused:
-                self._reading_paused = False
-                assert self._transport is not None
-                self._transport.resume_reading()
-            self._consumer.before_wait()
-            self._waiter = asyncio.get_running_loop().create_future()
-            await self._waiter
-            self._waiter = None
-        return queue.popleft()
+        while not self.queue:
+            await self.wait()
+        return self.queue.popleft()
+
+    async def wait(self) -> None:
+        """Wait for messages or for `wake`. The queue must be empty."""
+        if self.gone:
+            raise GoneError
+        self._queued_bytes = 0
+        if self._reading_paused:
+            self._reading_paused = False
+            assert self._transport is not None
+            self._transport.resume_reading()
+        self._consumer.before_wait()
+        self._waiter = asyncio.get_running_loop().create_future()
+        await self._waiter
+        self._waiter = None
+
+    async def wait_for_release(self) -> None:
+        """Wait for the end of a hold."""
+        self._awaits_release = True
+        self._waiter = asyncio.get_running_loop().create_future()
+        await self._waiter
+        self._waiter = None
 
     async def next_within(self, timeout: WireTimeout | None) -> Any:
         """Wait for the next message, and raise the timeout's error if none arrives in time."""

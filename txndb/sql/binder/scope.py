@@ -167,6 +167,8 @@ class BindContext:
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.guard_subqueries`)."""
         self.has_effects = self.may_write = False
         """Whether it calls a volatile built-in such as nextval(), and whether it calls a volatile user function."""
+        self.needs_own_transaction = False
+        """Whether it calls a built-in that could tell its transaction from a shared one (rule B4)."""
         self.is_top = True
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[ModifyingCte] = []

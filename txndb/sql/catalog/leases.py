@@ -94,6 +94,9 @@ class CatalogLeases(Protocol):
     def cached(self, age: Age | None) -> CatalogLease | None:
         """Acquire a lease that the node already holds, without waiting. On None, call `acquire`."""
 
+    def current_catalog(self) -> Catalog | None:
+        """Return the catalog of the node's latest lease, if any. Work that uses it counts only under a lease on it."""
+
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
         """A lease for the transaction reading through `view`."""
 
@@ -128,6 +131,9 @@ class DirectLeases:
 
     def cached(self, age: Age | None) -> CatalogLease | None:
         """Return None, because the transaction must read the version itself."""
+        return None
+
+    def current_catalog(self) -> Catalog | None:
         return None
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:

@@ -18,6 +18,7 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
+from txndb.sql.executor.by_key import is_by_key
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
@@ -34,6 +35,7 @@ from txndb.sql.plan.physical import (
     FilterRows,
     HashAggregate,
     IndexScan,
+    InsertPlan,
     LimitRows,
     OutputColumn,
     Physical,
@@ -91,8 +93,15 @@ class Executable:
             self.operator = ModifyTable(builder, root, plan.calls)
         self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
         self.shares_rows = builder.shares_rows
-        self.may_wait = plan.has_effects or steps_taken() - steps_before > FUNCTION_NODES
+        is_large = steps_taken() - steps_before > FUNCTION_NODES
+        self.may_wait = plan.has_effects or is_large
         """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
+        self.is_by_key = not is_large and is_by_key(plan, catalog)
+        """Whether it may run in a batch."""
+        self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
+        """Whether the keys that it locks exclusively must be absent."""
+        self.read_first_runs = 0
+        """For this many more runs in a batch, an INSERT does not assume that they are."""
 
     def parameters(self, values: Sequence[Any]) -> Sequence[Any]:
         """Return the run-time parameter vector: the given values, then room for outer columns."""
@@ -105,6 +114,17 @@ class Executable:
     def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Rows]]:
         """Run the statement to its end; return the number of rows affected or returned, and the rows for the client."""
         return self._run_whole(x) if self._variants is None else self._run_chosen(x)
+
+    async def run_without_waiting(self, x: ExecContext) -> tuple[int, Rows]:
+        """Run a plan that `is_by_key`. A function that would have to wait raises `CannotWaitError`."""
+        operator = self.operator
+        if isinstance(operator, Operator):
+            rows = await operator.collect(x)
+            return len(rows), rows
+        made = await operator.run(x)
+        if x.changed is not None:
+            await run_after_checks(x)
+        return made
 
     async def _run_chosen(self, x: ExecContext) -> tuple[int, Rows]:
         return await (await self.for_execution(x))._run_whole(x)

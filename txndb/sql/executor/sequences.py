@@ -29,15 +29,37 @@ class SequenceState:
         self.current: dict[int, int] = {}
         self.last: int | None = None
         """The sequence that was drawn from last."""
+        self._drawn: list[tuple[int, int]] | None = None
+        """The sequence ids and values that a statement in a batch has drawn. It may have to start again, which should
+        leave no gaps."""
+        self._replayed = 0
+
+    def record(self) -> None:
+        """Remember the values that are drawn from now on, unless that has begun already."""
+        if self._drawn is None:
+            self._drawn, self._replayed = [], 0
+
+    def rewind(self) -> None:
+        """Hand out the remembered values again."""
+        self._replayed = 0
+
+    def stop_recording(self) -> None:
+        self._drawn = None
 
     def next_rowid(self, floor: int = 0) -> int:
         """The next hidden row id, which is at least `floor`."""
         return self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor))
 
     def nextval(self, sequence: SequenceDesc) -> int:
-        value = self.cache.cached_value(sequence)
+        drawn, at = self._drawn, self._replayed
+        if drawn is not None and at < len(drawn) and drawn[at][0] == sequence.id:
+            value: int | None = drawn[at][1]
+        else:
+            value = self.cache.cached_value(sequence)
         if value is None:
             value = wait(self.cache.next_value(sequence, self._committed(sequence)))
+        if drawn is not None:
+            drawn[at : at + 1], self._replayed = [(sequence.id, value)], at + 1
         self.current[sequence.id] = value
         self.last = sequence.id
         return value

@@ -164,6 +164,8 @@ class CatalogFunction(Function):
     """Whether it takes the whole `EvalContext` instead."""
     reads_catalog: bool = True
     """Whether a stable function may look up anything, and so needs the newest catalog (rule D10)."""
+    uses_transaction: bool = False
+    """Whether a stable function tells one transaction from another."""
 
 
 def skip_null(merge: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:

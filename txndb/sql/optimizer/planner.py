@@ -103,6 +103,7 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         calls=st.calls or len(set(targets)) < len(targets),  # two changes may hit the same row
         may_write=st.may_write,
         has_effects=st.has_effects,
+        needs_own_transaction=st.needs_own_transaction,
         relations=tuple(st.relations),
         param_types=types,
         outer_count=st.outer_count,

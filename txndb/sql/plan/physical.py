@@ -478,6 +478,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """See `BindContext.calls`. If it is set, DML runs row by row."""
     may_write: bool = False
     has_effects: bool = False
+    needs_own_transaction: bool = False
     relations: tuple[int, ...] = ()
     procedure: object = None
     """The procedure of a CALL (`calls.RoutineCall`). The root computes its arguments."""

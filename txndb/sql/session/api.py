@@ -113,6 +113,15 @@ class Result(msgspec.Struct):
     """Whether the rows come from a BINARY cursor."""
 
 
+Outcome = Result | Exception | None
+"""What became of a statement that was submitted to a batch. None means that the caller must now run it as usual."""
+
+
+def command_tag(kind: str, count: int) -> str:
+    """Return the command tag of a query or DML statement."""
+    return f"INSERT 0 {count}" if kind == "INSERT" else f"{kind} {count}"
+
+
 def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, ...] | None:
     """Describe a plan's output columns for the client."""
     if output is None:

@@ -14,6 +14,7 @@ from txndb.sql import types
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.planner_settings import planner_settings
@@ -27,9 +28,10 @@ from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.held import AdvisoryLocks
 from txndb.sql.session.api import Notice
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.block import WEAK_LEVELS, Block, reading
 from txndb.sql.session.identity import Identity
 from txndb.sql.session.notifications import Inbox
+from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.timeouts import Timeouts
@@ -71,6 +73,10 @@ class SessionContext:
         """Whether transactions are read-only by default."""
         self.isolation = ""
         """The default isolation level."""
+        self.reads_committed = False
+        """Whether that level is READ COMMITTED."""
+        self.may_batch = False
+        """Whether the settings allow autocommit statements to join batches."""
         self._tracking = self.functions.catalog
         self.take_settings()
 
@@ -104,6 +110,8 @@ class SessionContext:
         self.waits = Timeouts(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
+        self.reads_committed = self.isolation in WEAK_LEVELS
+        self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.waits.transaction_s
         self.env.zone = session_zone(settings.get("TimeZone"))
         self.env.styles = settings.styles()
         self.env.search_configuration = settings.get("default_text_search_config")
@@ -137,6 +145,36 @@ class SessionContext:
         else:
             env.txn_time_us = now
         return self._new(block, tracking, params)
+
+    def batch_context(self, member: Any, catalog: Catalog) -> ExecContext:
+        """Build the execution context of a statement that has no batch yet. The member stands for its transaction."""
+        env, tracking = self.env, self._tracking
+        if tracking.stamp is catalog.stamp:
+            tracking.noted = set()
+        else:
+            tracking = self._tracking = catalog.tracking(set())
+        self.functions.catalog, self.info.running = tracking, None
+        catalog.name_types()
+        env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
+        self.sequences.record()
+        x = ExecContext(member, (), env, tracking, member, self.services.budget)
+        x.work.block = member
+        return x
+
+    def join_batch(self, block: Block) -> None:
+        """Add the statement's catalog look-ups, past and future, to the read set of its batch (rule B4)."""
+        assert block.lease is not None
+        noted, tracking = block.lease.noted, self._tracking
+        if tracking.noted:
+            noted |= tracking.noted
+        tracking.noted, self.info.running = noted, block
+
+    def count_statement(self, source: Source, spent_us: int, *, failed: bool) -> StatementCounts:
+        """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
+        info = self.info
+        return self.services.statements.count(
+            info.role_id, info.database_id, source.text, source.plan, max(0, spent_us), failed=failed
+        )
 
     def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
         """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from txndb.errors import QueryCanceledError, SessionTimeoutError, TxndbError
@@ -41,6 +41,11 @@ class Guard:
         self._late: TxndbError | None = None
         """A cancel that arrived while nothing was running. It applies if a COPY or a query string continues."""
         self._end: SessionTimeoutError | None = None
+        self._interrupt_batched: Callable[[TxndbError], None] | None = None
+        """This is set while the statement is in a batch, where it has no task."""
+        self._batched_timer: asyncio.TimerHandle | None = None
+        self.batched_since_s = 0.0
+        """The loop time at which that statement began, if it has a timeout."""
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
@@ -48,7 +53,29 @@ class Guard:
     @property
     def runs(self) -> bool:
         """Whether a statement is running."""
-        return self._task is not None
+        return self._task is not None or self._interrupt_batched is not None
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the session may run no more statements."""
+        return self._end is not None
+
+    def begin_batched(self, interrupt: Callable[[TxndbError], None]) -> None:
+        """Begin a statement in a batch, which `interrupt` can end."""
+        self._late, self.began_us, self._interrupt_batched = None, self._wall_us(), interrupt
+        self.batched_since_s = 0.0
+        if self._context.waits.statement_s and (bound := self.running_timeout()) is not None:
+            loop = asyncio.get_running_loop()
+            self.batched_since_s, self._batched_timer = (
+                loop.time(),
+                loop.call_later(bound[0], interrupt, bound[1]),
+            )
+
+    def end_batched(self) -> None:
+        self._interrupt_batched, self.ended_us = None, self._wall_us()
+        if self._batched_timer is not None:
+            self._batched_timer.cancel()
+            self._batched_timer = None
 
     async def run(self, work: Awaitable[T], since_s: float = 0.0, *, goes_on: bool = False) -> T:
         """Run a statement so that `cancel` and the timeouts can end it. When a statement continues, `since_s` is its
@@ -118,7 +145,7 @@ class Guard:
     def cancel(self) -> None:
         """Cancel the running statement with 57014 from another task, unless a commit in flight succeeds."""
         error = QueryCanceledError("canceling statement due to user request")
-        if self._task is None:
+        if not self.runs:
             self._late = error
         else:
             self.interrupt(error)
@@ -134,7 +161,9 @@ class Guard:
 
     def interrupt(self, error: TxndbError) -> None:
         """Fail the running statement, if any, with `error`. Called from another task."""
-        if self._task is not None and self._cancelled is None:
+        if self._interrupt_batched is not None:
+            self._interrupt_batched(error)
+        elif self._task is not None and self._cancelled is None:
             self._cancelled = error
             self._pressed = False
             self._cancel_repeatedly(self._task, error)

@@ -12,12 +12,11 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp
-from txndb.sql import types
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
-from txndb.sql.session.api import Result, column_infos
+from txndb.sql.session.api import Result, column_infos, command_tag
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.asof import allows_later_timestamp, as_of_timestamp, query_timestamp
@@ -28,7 +27,6 @@ from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.streaming import StreamingResult
 from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
-from txndb.sql.types.core import TEXT, UNKNOWN, VARCHAR
 
 
 class QueryRunner:
@@ -96,7 +94,11 @@ class QueryRunner:
                     position=found.plan.as_of.pos,
                 )
             return await self._as_of(
-                found.plan.as_of, source, params, self._values(found, source, params), found.plan.relations
+                found.plan.as_of,
+                source,
+                params,
+                source.values(found, params, self._context.env),
+                found.plan.relations,
             )
         if not found.read_only and block.read_only:
             alone = block is not self._transactions.current
@@ -110,7 +112,7 @@ class QueryRunner:
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.materialize(block)
         x = self._context.exec_context(block, catalog, ())
-        x.params = found.parameters(self._values(found, source, params))
+        x.params = found.parameters(source.values(found, params, self._context.env))
         if source.explainer is not None:
             await source.explainer.run(found, x)
             block.check_lease()
@@ -124,37 +126,7 @@ class QueryRunner:
             rest = None
             count, rows = await found.run(x)
         block.check_lease()
-        return Result(_tag(found.kind, count), columns, rows, rest=rest)
-
-    def _values(self, found: Executable, source: Source, params: Sequence[object]) -> Sequence[Any]:
-        """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred
-        types. The statement's context must already exist, because 'now' is its time."""
-        if not source.literals:
-            if len(params) < len(found.param_types):
-                raise sql_error(
-                    "08P01",
-                    f"bind message supplies {len(params)} parameters, "
-                    f"but the statement requires {len(found.param_types)}",
-                )
-            return params
-        values: list[Any] = list(params)
-        first = len(values)
-        for i, literal in enumerate(source.literals):
-            value: Any = literal.value
-            if literal.kind == "unknown":
-                type_ = found.param_types[first + i]
-                if (
-                    type_.kind != "str"
-                    or type_.typmod >= 0
-                    or type_.oid not in (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
-                ):
-                    try:
-                        value = types.parse_text(type_, value, self._context.env)
-                    except TxndbError as error:
-                        error.position = source.placeholder_position(i)
-                        raise
-            values.append(value)
-        return values
+        return Result(command_tag(found.kind, count), columns, rows, rest=rest)
 
     # --- historical queries
 
@@ -183,12 +155,12 @@ class QueryRunner:
             block, catalog, past = await self._planned_at(make_timestamp(services.wall_us()), source)
         columns = check_described_columns(past, source)
         x = self._context.exec_context(block, catalog, ())
-        x.params = past.parameters(self._values(past, source, params))
+        x.params = past.parameters(source.values(past, params, self._context.env))
         if source.explainer is not None:
             await source.explainer.run(past, x)
             return Result("EXPLAIN")
         count, rows = await past.run(x)
-        return Result(_tag(past.kind, count), columns, rows)
+        return Result(command_tag(past.kind, count), columns, rows)
 
     async def _described_as_of(self, source: Source, error: SqlError) -> Executable:
         """Plan a historical query that names objects dropped since. For any other query, raise `error`."""
@@ -255,7 +227,7 @@ class QueryRunner:
         if found.plan.may_write:
             await self.materialize(block)
         x = self._context.exec_context(block, catalog, ())
-        x.params = found.parameters(self._values(found, inner, params))
+        x.params = found.parameters(inner.values(found, params, self._context.env))
         made = Cursor(
             block, found.stream(x), columns_of(found) or (), scroll=bool(node.scroll), hold=node.hold
         )
@@ -288,7 +260,3 @@ def inner_source(node: ast.DeclareCursor | ast.Explain, source: Source) -> Sourc
     inner.client_params = source.client_params
     inner.absent_params = source.absent_params
     return inner
-
-
-def _tag(kind: str, count: int) -> str:
-    return f"INSERT 0 {count}" if kind == "INSERT" else f"{kind} {count}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, Protocol
 
 from txndb.errors import FeatureNotSupportedError
@@ -219,6 +219,8 @@ class SqlServices:
         """text -> its normal form."""
         self.host = host if host is not None else SingleNodeHost()
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
+        self.batch_queues: dict[Hashable, Any] = {}
+        """The `batching.queues.BatchQueue`s that are in use, by name."""
         self.swept: set[int] = set()
         """The databases that have no temporary tables left from this node's earlier processes."""
         self._sessions_begun = 0

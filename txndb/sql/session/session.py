@@ -6,6 +6,7 @@
 | `PreparedStatements`, `OpenQueries` | prepared statements; portals and cursors |
 | `Transactions` | the transaction that statements run in, what begins and ends with it |
 | `Guard` | the running statement, for a cancel or a timeout to end it |
+| `Submitter` | the statement that is in a batch with those of other sessions |
 | `BackendStatus` | what other sessions see of it |
 | `Planner`, `QueryRunner` | no state: they plan and run queries and DML using the other parts |
 
@@ -18,10 +19,10 @@ concurrently.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.limits import STATEMENT_TURN_STEPS
@@ -29,14 +30,15 @@ from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
-from txndb.sql.session.api import ColumnInfo, Notice, Result
+from txndb.sql.session.api import ColumnInfo, Notice, Outcome, Result
 from txndb.sql.session.backend_status import BackendStatus
+from txndb.sql.session.batching.submitter import Submitter
 from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.parameters import FunctionParameters
-from txndb.sql.session.planning.planner import Planner, must_fit, only
-from txndb.sql.session.planning.source import Source, make_source
+from txndb.sql.session.planning.planner import Planner, columns_of, must_fit, only
+from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_source
 from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.portals import Portal
@@ -85,6 +87,7 @@ class Session:
         context.info.sessions = self.services.sessions
         self.planner = Planner(context)
         self.runner = QueryRunner(self.planner, self.transactions, self.guard)
+        self._submitter = Submitter(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
         self.parameters = context.parameters
@@ -108,6 +111,11 @@ class Session:
         if block is None or not block.explicit:
             return "I"
         return "E" if block.failed else "T"
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether an explicit or implicit transaction is open."""
+        return self.transactions.current is not None
 
     @property
     def process_id(self) -> int:
@@ -147,6 +155,7 @@ class Session:
 
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
+        self._submitter.forget()
         await self.transactions.fail(error)
 
     async def close(self) -> None:
@@ -154,6 +163,7 @@ class Session:
         self.inbox.close()
         self.services.sessions.here.pop(self.backend_status, None)
         try:
+            await self._submitter.close()
             await self.transactions.end()
         finally:
             self.context.locks.close()
@@ -164,7 +174,39 @@ class Session:
     async def execute(self, sql: str, params: Sequence[object] = ()) -> Result:
         """Run one statement with parameters in internal representation. Outside a block it autocommits."""
         self.backend_status.query = sql
-        return await self.guard.run(self._run(make_source(self.services, sql, lift=not params), params))
+        source = make_source(self.services, sql, lift=not params)
+        if self._submitter.accepts(source) and (result := await self._submitter.run(params)):
+            return result
+        return await self._guarded(self._run(source, params))
+
+    def can_batch(self, prepared_name: str) -> bool:
+        """Whether a prepared statement may run in a batch. If so, `submit` starts it."""
+        prepared = self.prepared.by_message.get(prepared_name)
+        if prepared is None:
+            return False
+        self.backend_status.query = prepared.source.text
+        return self._submitter.accepts(prepared.source)
+
+    def can_batch_query(self, sql: str) -> bool:
+        """Like `can_batch`, for a simple query."""
+        if len(sql) > NORMALIZED_CHARS:
+            return False
+        self.backend_status.query = sql
+        try:
+            return self._submitter.accepts(make_source(self.services, sql, lift=True))
+        except TxndbError:
+            return False
+
+    def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
+        """Start the statement that was just found fit for a batch, and call `on_done` later. If this returns False, or
+        the outcome is None, the caller's next request must be to run the statement as usual."""
+        return self._submitter.submit(params, on_done)
+
+    def _guarded(self, work: Coroutine[Any, Any, Result], since_s: float = 0.0) -> Awaitable[Result]:
+        """Run a statement that may have been in a batch before."""
+        if self._submitter.left is None:
+            return self.guard.run(work, since_s)
+        return self._submitter.run_alone(work)
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
         """Run one statement in the current transaction, if any."""
@@ -187,9 +229,8 @@ class Session:
 
     def _count(self, source: Source, began_us: int, result: Result | None) -> None:
         """Record a statement in the node's statistics. It has no result if it failed."""
-        info, spent_us = self.context.info, max(0, self.services.wall_us() - began_us)
-        counts = self.services.statements.count(
-            info.role_id, info.database_id, source.text, source.plan, spent_us, failed=result is None
+        counts = self.context.count_statement(
+            source, self.services.wall_us() - began_us, failed=result is None
         )
         if result is None:
             return
@@ -252,7 +293,7 @@ class Session:
                 since_s = asyncio.get_running_loop().time()
                 source, statements = await self.guard.run(interruptible(partial(self._parse_simple, sql)))
             if statements is None or len(statements) == 1:
-                yield await self.guard.run(self._last(source), since_s)
+                yield await self._guarded(self._last(source), since_s)
             elif statements:
                 async for result in self._script(sql, statements, since_s):
                     yield result
@@ -315,13 +356,25 @@ class Session:
         self.prepared.by_message[name] = made
         return made
 
+    def prepare_cached(self, sql: str, param_oids: Sequence[int]) -> PreparedStatement | None:
+        """Prepare the unnamed statement at once if its syntax and plan are cached, and otherwise return None."""
+        block, statements = self.transactions.current, self.services.syntax.get(sql)
+        if not statements or self.guard.is_ending or (block is not None and block.failed):
+            return None
+        source = Source(sql, statements[0], kinds=tuple(param_oids), client_params=True)
+        found = self.planner.describable_plan(source, block)
+        if found is None:
+            return None
+        made = self.prepared.by_message[""] = PreparedStatement("", source)
+        made.made_us = self.env.now_us()
+        made.describe(found.param_types, columns_of(found))
+        return made
+
     async def _prepare(self, name: str, sql: str, param_oids: Sequence[int]) -> PreparedStatement:
         if name and self.is_prepared(name):
             raise sql_error("42P05", f'prepared statement "{name}" already exists')
-        source = make_source(self.services, sql, lift=False)
+        source = Source(sql, kinds=tuple(param_oids), client_params=True)
         source.param_types = tuple(type_by_oid(oid) if oid else None for oid in param_oids)
-        source.kinds = tuple(param_oids)
-        source.client_params = True
         statements = await interruptible(partial(self.services.parsed, sql))
         if not statements:
             source.empty = True
@@ -398,7 +451,7 @@ class Session:
         if found is None:
             raise sql_error("34000", f'portal "{portal}" does not exist')
         self.backend_status.query = found.prepared.source.text
-        return await self.guard.run(self._run_portal(found, max_rows, final))
+        return await self._guarded(self._run_portal(found, max_rows, final))
 
     async def _run_cursor(self, name: str, max_rows: int) -> Result:
         if self.status == "E":

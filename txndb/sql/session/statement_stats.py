@@ -59,7 +59,7 @@ class Statements:
         self.peers: ClusterStatements | None = None
         """The other nodes."""
         self._slow_us, self._wall_us = slow_us, wall_us
-        self._total_us = self._failures = self._slow = self._evictions = 0
+        self._total_us = self._failures = self._slow = self._evictions = self._batches = self._batched = 0
         self._reset_us = wall_us()
 
     def count(
@@ -88,6 +88,10 @@ class Statements:
             self._slow += 1
             self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
         return counts
+
+    def count_batch(self, statements: int) -> None:
+        self._batches += 1
+        self._batched += statements
 
     def _new(self, sent: tuple[int, int, str]) -> StatementStats:
         if max(len(self._as_sent), len(self.by_key)) >= KINDS_MAX:
@@ -129,4 +133,6 @@ class Statements:
             "txndb_statement_seconds_total": self._total_us / 1e6,
             "txndb_statements_failed_total": self._failures,
             "txndb_statements_slow_total": self._slow,
+            "txndb_statement_batches_total": self._batches,
+            "txndb_statements_batched_total": self._batched,
         }

@@ -39,6 +39,8 @@ class Transactions:
         self.current: Block | None = None
         self.retry_age: Age | None = None
         """The age of a transaction that lost a conflict. The next BEGIN reuses it for the retry (rule K3)."""
+        self.inherited_age: Age | None = None
+        """The age that the running statement had in the batch that it has left."""
         self._lent: Block | None = None
         """The transaction of the last COPY or streamed result that had one of its own."""
         self._committing: Block | None = None
@@ -238,7 +240,7 @@ class Transactions:
         block also has a catalog lease, an error may stem from an inconsistent view (K4), and the deciding commit
         request must not be interrupted (M7).
         """
-        age: Age | None = None
+        age, self.inherited_age = self.inherited_age, None
         deadline = RetryDeadline(lock_wait_us)
         notice_count = len(self.context.notices)
         for attempt in range(ATTEMPTS_MAX):

@@ -451,9 +451,11 @@ def _of_session() -> Rows:
     yield f("current_setting", (TEXT, BOOL), TEXT, _setting, optional=1, reads_catalog=False)
     yield f("set_config", (TEXT, TEXT, BOOL), TEXT, _set_config, strict=False, volatility="v")
     for name in ("txid_current", "pg_current_xact_id"):
-        yield f(name, (), INT8, _transaction_number, with_env=True, reads_catalog=False)
+        yield f(
+            name, (), INT8, _transaction_number, with_env=True, reads_catalog=False, uses_transaction=True
+        )
     for name in ("txid_current_if_assigned", "pg_current_xact_id_if_assigned"):
-        yield f(name, (), INT8, _assigned_number, with_env=True, reads_catalog=False)
+        yield f(name, (), INT8, _assigned_number, with_env=True, reads_catalog=False, uses_transaction=True)
     yield f(
         "pg_postmaster_start_time",
         (),

@@ -116,7 +116,8 @@ class Planner:
             info.planner_settings,
         )
 
-    def _cached_plan(self, catalog: Catalog, source: Source) -> Executable | None:
+    def valid_plan(self, catalog: Catalog, source: Source) -> Executable | None:
+        """Return the cached plan of a statement, if it is valid in this catalog."""
         if source.variables is not None:
             return None
         found: Executable | None = self._services.plans.get(self._key(source))
@@ -125,11 +126,20 @@ class Planner:
     def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """Like `planned`, but return None unless a cached plan can run at once."""
         catalog = block.bound()
-        found = self._cached_plan(catalog, source) if catalog is not None else None
+        found = self.valid_plan(catalog, source) if catalog is not None else None
         if catalog is None or found is None or found.plan.wants_constants or not may_run(found, block):
             return None
         self._context.use_catalog(catalog, block)
         return catalog, found
+
+    def describable_plan(self, source: Source, block: Block | None) -> Executable | None:
+        """Return a cached plan from which a statement can be described at once, in `block` or outside one."""
+        if block is not None:
+            return (self.cached_plan(source, block) or (None, None))[1]
+        lease = self._services.leases.cached(None)
+        if lease is None or (found := self.valid_plan(lease.catalog, source)) is None:
+            return None
+        return found if lease.may_use(found.uses) and (lease.is_newest() or not found.reads_catalog) else None
 
     async def planned(self, source: Source, block: Block) -> tuple[Catalog, Executable]:
         """Return the catalog to run a query or DML statement with, and its compiled plan."""
@@ -146,7 +156,7 @@ class Planner:
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
         """Return the cached or newly compiled plan of a query or DML statement, and add its read set to `block`. Raises
         `CatalogOutdatedError` if the block's lease no longer allows that."""
-        found = self._cached_plan(catalog, source)
+        found = self.valid_plan(catalog, source)
         if found is None:
             plan, uses, statement = self._plan(catalog, source, block)
             untracked = statement.catalog.tracking(None)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
 
+from txndb.errors import TxndbError, sql_error
 from txndb.limits import PARAMETERS_MAX
+from txndb.sql import types
 from txndb.sql.binder.variables import Variables
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
@@ -15,12 +18,12 @@ from txndb.sql.parse.normalize import Lifted, Normalized, normalize
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.services import SqlServices
-from txndb.sql.types.core import INT4, INT8, NUMERIC, SqlType
+from txndb.sql.types.core import INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
 
 _LIFTED = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 
 
-NORMALIZED_CHARS: Final = 512
+NORMALIZED_CHARS: Final = 2048
 """Longer texts are normalised each time."""
 
 
@@ -58,6 +61,41 @@ class Source(msgspec.Struct, eq=False):
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
     explainer: Explainer | None = None
+
+    def values(self, found: Executable, params: Sequence[object], env: types.EvalContext) -> Sequence[Any]:
+        """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred
+        types. The statement's context must already exist, because 'now' is its time."""
+        if not self.literals:
+            if len(params) < len(found.param_types):
+                raise sql_error(
+                    "08P01",
+                    f"bind message supplies {len(params)} parameters, "
+                    f"but the statement requires {len(found.param_types)}",
+                )
+            return params
+        values: list[Any] = list(params)
+        first = len(values)
+        for i, literal in enumerate(self.literals):
+            value: Any = literal.value
+            if literal.kind == "unknown":
+                type_ = found.param_types[first + i]
+                if (
+                    type_.kind != "str"
+                    or type_.typmod >= 0
+                    or type_.oid not in (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
+                ):
+                    try:
+                        value = types.parse_text(type_, value, env)
+                    except TxndbError as error:
+                        error.position = self.placeholder_position(i)
+                        raise
+            values.append(value)
+        return values
+
+    def fits(self, columns: tuple[ColumnInfo, ...] | None) -> bool:
+        """Whether these are the result columns that were described to the client, if any were."""
+        described = self.described_columns
+        return described is None or described is columns or described == columns
 
     def restore_literals(self, services: SqlServices) -> None:
         """Put the lifted literals back into the statement, for this and later executions."""

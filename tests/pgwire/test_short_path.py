@@ -1,0 +1,140 @@
+"""The short path answers with the same bytes as the connection's task: results, errors, notices, cancels, timeouts."""
+
+from __future__ import annotations
+
+import random
+from contextlib import ExitStack
+
+import pytest
+
+from txndb.pgwire import frontend
+from txndb.server.embedded import open_embedded
+
+SYNC = b"S\0\0\0\4"
+SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);
+    CREATE TABLE t (k int PRIMARY KEY, name text UNIQUE, v int NOT NULL DEFAULT 3 CHECK (v < 7),
+        parent int REFERENCES parent, id serial, twice int GENERATED ALWAYS AS (2 * v) STORED);
+    CREATE INDEX ON t (v); CREATE TABLE heap (a int, b int)"""
+STATEMENTS = (
+    "SELECT * FROM t WHERE k = $1",
+    "SELECT k, 6 / (v - $2::int) FROM t WHERE name = $1 LIMIT 1",
+    "SELECT t.id, p.id FROM t JOIN parent p ON p.id = parent WHERE k = $1",
+    "SELECT to_tsquery('english', 'the & ' || 'a' || name) FROM t WHERE k = $1",
+    "INSERT INTO t (k, name, parent) VALUES ($1, $2, $3) RETURNING *",
+    "INSERT INTO t (k, v) VALUES ($1, $2), ($3, 1) RETURNING id",
+    "INSERT INTO t (k, v) VALUES ($1, $2) ON CONFLICT (k) DO UPDATE SET v = t.v + excluded.v RETURNING v",
+    "INSERT INTO t (k, name) VALUES ($1, $2) ON CONFLICT DO NOTHING",
+    "INSERT INTO heap VALUES ($1, 4 / $2)",
+    "UPDATE t SET v = v + $2 WHERE k = $1 RETURNING twice",
+    "UPDATE t SET k = $2, parent = $3 WHERE name = $1",
+    "UPDATE t SET name = $2 WHERE k = $1 AND v > 1",
+    "DELETE FROM t WHERE k = $1 RETURNING name",
+)
+BETWEEN = (
+    "SET default_transaction_isolation = 'read committed'",
+    "RESET default_transaction_isolation",
+    "ALTER TABLE t ADD COLUMN IF NOT EXISTS extra int DEFAULT 1",
+    "ALTER TABLE t DROP COLUMN IF EXISTS extra",
+    "SELECT currval('t_id_seq')",
+    "BEGIN; SELECT 1; COMMIT",
+)
+
+
+class Client:
+    def __init__(self, stack, node, batching):
+        self.socket = stack.enter_context(node.connect())
+        self.socket.settimeout(30)
+        self.reader = stack.enter_context(self.socket.makefile("rb"))
+        self.socket.sendall(frontend.startup({"user": "root", "txndb.batch_statements": batching}))
+        self.key = dict(self.answer())[b"K"]
+
+    def answer(self):
+        messages = []
+        while not messages or messages[-1][0] != b"Z":
+            kind = self.reader.read(1)
+            assert kind, messages
+            messages.append((kind, self.reader.read(int.from_bytes(self.reader.read(4)) - 4)))
+        return messages
+
+    def ask(self, *requests):
+        self.socket.sendall(b"".join(requests))
+        return [self.answer() for _ in requests]
+
+
+@pytest.fixture
+def pair():
+    """Two equal databases, each with a client. Only the first batches statements."""
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(open_embedded(None)) for _ in range(2)]
+        clients = [Client(stack, node, setting) for node, setting in zip(nodes, ("on", "off"), strict=True)]
+        for client in clients:
+            client.ask(frontend.query(SCHEMA))
+            client.ask(*(frontend.parse(f"s{at}", sql) + SYNC for at, sql in enumerate(STATEMENTS)))
+        yield stack, nodes, clients
+
+
+def batched_count(node):
+    session = next(iter(node._pg._connections.values()))._session
+    return session.services.statements.metrics()["txndb_statements_batched_total"]
+
+
+def draw_request(rng):
+    if rng.random() < 0.04:
+        return frontend.query(rng.choice(BETWEEN))
+    at = rng.randrange(len(STATEMENTS))
+    sql = STATEMENTS[at]
+    values = [rng.choice("0112233456x_") for _ in range(sum(f"${n}" in sql for n in (1, 2, 3)))]
+    way = rng.choice(("text", "unnamed", "named"))
+    if way == "text":
+        for number, value in enumerate(values, 1):
+            sql = sql.replace(f"${number}", "NULL" if value == "_" else f"'{value}'")
+        return frontend.query(sql)
+    params = [None if value == "_" else value.encode() for value in values]
+    return b"".join(
+        (
+            frontend.parse("", sql) * (way == "unnamed"),
+            frontend.bind("", "" if way == "unnamed" else f"s{at}", params, (), (rng.randrange(2),)),
+            frontend.describe("P", "") * rng.randrange(2),
+            frontend.execute("", rng.choice((0, 0, 0, 1, 5))),
+            SYNC,
+        )
+    )
+
+
+def test_random_statements_and_pipelines_get_the_same_answers(pair):
+    _, nodes, (short, ordinary) = pair
+    rng = random.Random(1)
+    for _ in range(300):
+        requests = [draw_request(rng) for _ in range(rng.choice((1, 1, 4)))]
+        assert short.ask(*requests) == ordinary.ask(*requests), requests
+    everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
+    assert short.ask(everything) == ordinary.ask(everything)
+    assert batched_count(nodes[0]) > 200
+    assert batched_count(nodes[1]) == 0
+
+
+@pytest.mark.parametrize("ending", ["statement_timeout = 30", "lock_timeout = 30", "cancel"])
+def test_a_wait_for_a_lock_ends_with_the_same_answer(pair, ending):
+    stack, nodes, clients = pair
+    update = frontend.bind("", "s9", [b"1", b"1"]) + frontend.describe("P", "") + frontend.execute("") + SYNC
+    answers = []
+    for node, client in zip(nodes, clients, strict=True):
+        holder, watcher = Client(stack, node, "off"), Client(stack, node, "off")
+        client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), update)
+        holder.ask(frontend.query("BEGIN; SELECT FROM t FOR UPDATE"))
+        if ending == "cancel":
+            client.socket.sendall(update)
+            pid = int.from_bytes(client.key[:4])
+            cancel = (
+                f"SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE pid = {pid} AND state = 'active'"
+            )
+            while b"D" not in dict(watcher.ask(frontend.query(cancel))[0]):
+                pass
+            ended = client.answer()
+        else:
+            _, ended, _ = client.ask(frontend.query(f"SET {ending}"), update, frontend.query("RESET ALL"))
+        holder.ask(frontend.query("COMMIT"))
+        # The detail of a lock timeout names the other transaction.
+        answers.append(([(kind, body.split(b"\0D")[0]) for kind, body in ended], client.ask(update)))
+    assert answers[0] == answers[1]
+    assert [kind for kind, _ in answers[0][0]] == [b"2", b"T", b"E", b"Z"]

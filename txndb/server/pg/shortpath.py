@@ -1,0 +1,116 @@
+"""The short path of a connection: an autocommit statement by key goes from the socket's callback into a batch
+(`sql.session.batching`), and the batch's callback answers it. It needs neither the connection's task nor a portal.
+
+The statement's messages stay in the queue until it has an outcome. If it has to run alone, the task handles them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from txndb.pgwire import backend, frontend
+from txndb.server.pg.contract import WireResult, WireSession
+from txndb.server.pg.shapes import CodecCache, Shape
+from txndb.server.pg.stream import PgStream
+
+_DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
+
+
+class ShortPath:
+    """Submits the statement at the head of a connection's queue. `finish` sends the rest of its answer."""
+
+    def __init__(
+        self,
+        stream: PgStream,
+        session: WireSession,
+        codecs: CodecCache,
+        statements: Mapping[str, Any],
+        finish: Callable[[bytes, Exception | None], None],
+    ) -> None:
+        self._stream = stream
+        self._session = session
+        self._codecs = codecs
+        self._statements = statements
+        self._finish = finish
+        self._sql = ""
+        self._formats: tuple[int, ...] = ()
+        self._message_count = 0
+        """The statement is one Query, or Bind, Execute and Sync, with or without a Describe."""
+        self._max_rows = 0
+        self._shape: Shape | None = None
+
+    def submit(self) -> bool:
+        """Start the next statement, or return False if the task has to handle the next message."""
+        first = self._stream.queue[0]
+        if type(first) is frontend.Bind:
+            started = self._submit_bind(first)
+        elif type(first) is frontend.Query:
+            self._sql, self._formats, self._message_count, self._max_rows = first.sql, (), 1, 0
+            started = self._session.can_batch_query(first.sql) and self._session.submit((), self._on_done)
+        else:
+            return False
+        self._stream.is_held = started
+        return started
+
+    def _submit_bind(self, bind: frontend.Bind) -> bool:
+        queue, session = self._stream.queue, self._session
+        count = 4 if len(queue) > 3 and queue[1] == _DESCRIBE_PORTAL else 3
+        if len(queue) < count or bind.portal or type(queue[count - 1]) is not frontend.Sync:
+            return False
+        execute, statement = queue[count - 2], self._statements.get(bind.statement)
+        if (
+            type(execute) is not frontend.Execute
+            or execute.portal
+            or statement is None
+            or statement.reads_names
+        ):
+            return False
+        if not session.can_batch(bind.statement):
+            return False
+        prepared = statement.prepared
+        self._sql, self._formats = statement.sql, bind.result_formats
+        self._message_count, self._max_rows = count, execute.max_rows
+        try:
+            params = self._codecs.parameters(prepared.param_oids, bind.param_formats, bind.params, session)
+            self._shape = self._shape_of(prepared.columns)
+        except Exception:  # noqa: BLE001 - the task meets the same error, and reports it
+            return False
+        return session.submit(params, self._on_done)
+
+    def _shape_of(self, columns: Any) -> Shape | None:
+        return (
+            None if columns is None else self._codecs.shape(self._sql, columns, self._formats, self._session)
+        )
+
+    def _on_done(self, outcome: WireResult | Exception | None) -> None:
+        stream, count = self._stream, self._message_count
+        if outcome is None:
+            stream.release(0)
+            return
+        body, error = b"", None
+        if count > 1:
+            stream.out.append(backend.BIND_COMPLETE)
+            if count == 4:
+                stream.out.append(backend.NO_DATA if self._shape is None else self._shape.description)
+        if isinstance(outcome, Exception):
+            error = outcome
+        else:
+            try:
+                body = self._encode(outcome)
+            except Exception as failure:  # noqa: BLE001 - it fails the statement, and no other of its batch
+                error = failure
+        self._finish(body, error)
+        stream.release(count)
+
+    def _encode(self, result: WireResult) -> bytes:
+        is_query = self._message_count == 1
+        shape, rows = self._shape_of(result.columns) if is_query else self._shape, result.rows
+        if shape is None:
+            return backend.command_complete(result.tag)
+        if 0 < self._max_rows < len(rows):
+            return shape.encode(rows[: self._max_rows]) + backend.PORTAL_SUSPENDED
+        body = shape.encode(rows) + backend.command_complete(result.tag)
+        if is_query:
+            self._stream.out.append(shape.description)
+        return body

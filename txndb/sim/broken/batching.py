@@ -1,0 +1,64 @@
+"""Batches of statements without one of their rules."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from txndb.sim.broken.variants import Variant
+from txndb.sql.session.batching import batch
+from txndb.sql.session.batching.batch import Batch, ReadBatch, WriteBatch
+from txndb.sql.session.batching.member import Member
+from txndb.sql.session.context import SessionContext
+
+_read = ReadBatch._execute
+_write = WriteBatch._execute
+_advance = WriteBatch._advance
+
+
+async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
+    """B1: queries that arrive within a tenth of a second after a batch read at its timestamp."""
+    block, now_s = self._block, asyncio.get_running_loop().time()
+    since_s, snapshot = vars(block.services).get("last_batch", (0.0, None))
+    if snapshot is not None and now_s - since_s < 0.1:
+        block.view = block.snapshot = snapshot
+    else:
+        vars(block.services)["last_batch"] = now_s, block.snapshot
+    await _read(self)
+
+
+async def _answer_before_commit(self: WriteBatch) -> None:
+    """B2: the members are answered without waiting for the commit."""
+    await _write(self)
+    for member in list(self._members):
+        self._remove(member)
+        member.on_end(member, True)
+
+
+def _keep_failed_writes(self: WriteBatch, member: Member) -> bool:
+    """B3: a member that fails leaves its writes in the batch."""
+    waits = _advance(self, member)
+    if member.error is not None and member in self._members:
+        self._take_effect(member)
+    return waits
+
+
+def _cancel_without_abort(self: Batch, member: Member) -> None:
+    """B4: a cancelled member is told so at once, and its writes stay."""
+    if member.wanted is None:
+        self._send_alone(member)
+    else:
+        self.stop()
+
+
+VARIANTS: Final[dict[str, list[Variant]]] = {
+    "B1": [Variant(ReadBatch, "_execute", _read_at_earlier_timestamp)],
+    "B2": [Variant(WriteBatch, "_execute", _answer_before_commit)],
+    "B2-order": [Variant(WriteBatch, "_has_stale_reads", lambda self, member: False)],
+    "B3": [Variant(WriteBatch, "_advance", _keep_failed_writes)],
+    "B4": [Variant(Batch, "interrupt", _cancel_without_abort)],
+    "B4-catalog": [
+        Variant(batch, "may_run", lambda found, block: True),
+        Variant(SessionContext, "join_batch", lambda self, block: None),
+    ],
+}

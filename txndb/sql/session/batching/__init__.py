@@ -1,0 +1,1 @@
+"""Autocommit statements of different sessions that run as one snapshot or one transaction (rules B1 to B4)."""

@@ -1,0 +1,310 @@
+"""The run of one batch: its members read in rounds, with one request for each round and range, and commit once.
+
+In a write batch the members take effect in the order in which they finish. A member sees the writes of those that have
+finished, and starts again if one of them changes a key that it has read.
+
+Invariants:
+1. The members are fixed before the batch takes its timestamp or its first lock (rule B1).
+2. No result or error is delivered before the batch has committed (rule B2).
+3. A batch never waits for a running transaction while it holds a lock, so it is never part of a deadlock (rule B3).
+4. Every member ends exactly once, or returns to a queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from txndb.errors import KeyExistsError, OutcomeUnknownError, RetryError, ShutdownError, TxndbError
+from txndb.sql.session.batching.member import Member, Values
+from txndb.sql.session.block import Block
+from txndb.sql.session.planning.planner import may_run
+from txndb.sql.session.services import SqlServices
+from txndb.txn.api import Lock, Txn
+
+ATTEMPTS_MAX: Final = 3
+"""A member whose batches have failed this often runs alone."""
+READ_FIRST_RUNS: Final = 64
+"""After an INSERT has met an existing key, this many executions of its plan read their keys before they commit."""
+
+
+class Queue(Protocol):
+    """The queue that a batch came from."""
+
+    services: SqlServices
+    busy_key: bytes
+    """If it is not empty, the members wait for the lock on this key."""
+
+    def add(self, member: Member) -> None:
+        """Queue a member for a later batch."""
+
+    def wait_for_lock(self, member: Member, key: bytes) -> None:
+        """Pass on a member that needs a key which another transaction has locked."""
+
+
+class Batch:
+    """The part that read and write batches share."""
+
+    def __init__(self, queue: Queue, members: list[Member], block: Block) -> None:
+        self._queue = queue
+        self._members = dict.fromkeys(members)
+        self._block = block
+        self._task = asyncio.current_task()
+        self._stopping = self._gives_up = False
+        for member in members:
+            member.holder = self
+
+    async def run(self) -> int:
+        """Run the batch, end or pass on all members, and return how many got their answer."""
+        try:
+            try:
+                await self._admit()
+                if self._members:
+                    await self._execute()
+                await self._commit()
+            except (Exception, asyncio.CancelledError):
+                self._task = None
+                await self._block.rollback()
+                raise
+        except asyncio.CancelledError:
+            if not self._stopping:  # the node is closing
+                unknown = OutcomeUnknownError("the node stopped before it learned the outcome of the commit")
+                self._fail(unknown if self._block.is_sealed else ShutdownError("the node is stopping"))
+                raise
+            self._retry(alone=self._gives_up)
+        except OutcomeUnknownError as error:
+            self._fail(error)
+        except TxndbError as error:
+            self._retry(alone=not isinstance(error, RetryError))
+        except Exception as error:  # noqa: BLE001 - the sessions report an internal error
+            self._fail(error)
+        else:
+            self._task = None
+            for member in self._members:
+                member.on_end(member, True)
+            self._queue.services.statements.count_batch(len(self._members))
+            return len(self._members)
+        return 0
+
+    async def _admit(self) -> None:
+        """Take a catalog lease for all members. Those whose plans it does not cover run alone."""
+        block = self._block
+        lease = block.lease = block.services.leases.cached(None if block.txn is None else block.txn.age)
+        if lease is None:
+            raise TxndbError("the node has no catalog lease")
+        catalog = block.catalog = block.base = lease.catalog
+        catalog.name_types()
+        checked = None
+        for member in list(self._members):
+            found = member.executable
+            if member.catalog is catalog and (found is checked or may_run(found, block)):
+                checked = found
+                member.context.join_batch(block)
+            else:
+                self._send_alone(member)
+
+    async def _execute(self) -> None:
+        raise NotImplementedError
+
+    async def _commit(self) -> None:
+        raise NotImplementedError
+
+    def _remove(self, member: Member) -> None:
+        """Take a member out. It keeps the batch's age, made unique because ages are a total order (rule K3)."""
+        del self._members[member]
+        if member.age is None and (txn := self._block.txn) is not None:
+            member.age = txn.age[0], txn.age[1] + len(self._members).to_bytes(2)
+
+    def _send_alone(self, member: Member) -> None:
+        self._remove(member)
+        member.on_end(member, False)
+
+    def _fail(self, error: Exception) -> None:
+        for member in self._members:
+            member.error = (
+                type(error)(error.message, detail=error.detail) if isinstance(error, TxndbError) else error
+            )
+            member.on_end(member, True)
+
+    def _retry(self, *, alone: bool) -> None:
+        """Pass on the members of a batch that had no effect."""
+        for member in list(self._members):
+            member.attempts += 1
+            if alone or member.interruption is not None or member.attempts >= ATTEMPTS_MAX:
+                self._send_alone(member)
+            else:
+                self._remove(member)
+                member.start()
+                self._queue.add(member)
+
+    def interrupt(self, member: Member) -> None:
+        self.stop()
+
+    def stop(self, *, gives_up: bool = False) -> None:
+        """Abort the batch, unless its commit was sent (rule M7). With `gives_up` its members then run alone."""
+        self._gives_up |= gives_up
+        if self._task is not None and not self._stopping and not self._block.is_sealed:
+            self._stopping = True
+            self._task.cancel()
+
+    @property
+    def is_interrupted(self) -> bool:
+        return any(member.interruption is not None for member in self._members)
+
+
+class ReadBatch(Batch):
+    """Queries that read at one snapshot."""
+
+    def __init__(self, queue: Queue, members: list[Member]) -> None:
+        super().__init__(queue, members, Block(queue.services, explicit=False, read_only=True))
+
+    async def _execute(self) -> None:
+        waiting = [member for member in self._members if member.wanted is not None]
+        while waiting:
+            keys = [key for member in waiting for key in member.wanted or ()]
+            values = await self._block.view.get(keys) if keys else []
+            at = 0
+            for member in waiting:
+                assert member.wanted is not None
+                first, at = at, at + len(member.wanted)
+                member.resume(values[first:at])
+                if member.error is not None and member.must_run_alone:
+                    self._send_alone(member)
+            waiting = [member for member in waiting if member.wanted is not None]
+
+    async def _commit(self) -> None:
+        self._block.check_lease()
+        self._block.release()
+
+
+class WriteBatch(Batch):
+    """INSERT, UPDATE and DELETE statements that commit as one transaction."""
+
+    def __init__(self, queue: Queue, members: list[Member]) -> None:
+        age = min((member.age for member in members if member.age is not None), default=None)
+        block = Block(queue.services, explicit=False, age=age)
+        super().__init__(queue, members, block)
+        assert block.txn is not None
+        self._txn: Txn = block.txn
+        self._txn.no_wound = members[0].no_wound
+        self._values: dict[bytes, bytes | None] = {}
+        """The values of the keys that were read, after the writes of the members that have finished."""
+        self._locks: dict[bytes, Lock] = {}
+        self._unlocked: dict[Member, Values] = {}
+        """The answers to the last round's reads without locks. They are not shared, because they may be outdated."""
+        self._assuming: list[Member] = []
+        """The members that assume that their new keys are absent."""
+
+    async def _execute(self) -> None:
+        if key := self._queue.busy_key:
+            (self._values[key],) = await self._txn.get([key], Lock.EXCLUSIVE)
+            self._locks[key] = Lock.EXCLUSIVE
+        waiting = list(self._members)
+        while waiting := [member for member in waiting if self._advance(member)]:
+            waiting = await self._read_round(waiting)
+
+    def _advance(self, member: Member) -> bool:
+        """Run a member as far as the known values allow, and return whether it needs more."""
+        values, locks = self._values, self._locks
+        unlocked = self._unlocked.pop(member, None) if self._unlocked else None
+        if member.reads and self._has_stale_reads(member):
+            member.start()
+            member.context.join_batch(self._block)
+        elif unlocked is not None:
+            member.resume(unlocked)
+        while (keys := member.wanted) is not None:
+            mode = member.mode
+            if not mode:
+                return True
+            for key in keys:
+                if locks.get(key, 0) < mode and not self._assume_absent(member, keys):
+                    return True
+            found = list(map(values.__getitem__, keys))
+            member.reads.update(zip(keys, found, strict=True))
+            member.resume(found)
+        if member.error is None:
+            self._take_effect(member)
+        elif member.must_run_alone:
+            self._send_alone(member)
+        return False
+
+    def _has_stale_reads(self, member: Member) -> bool:
+        return any(self._values[key] is not value for key, value in member.reads.items())
+
+    def _assume_absent(self, member: Member, keys: Sequence[bytes]) -> bool:
+        """Let a plain INSERT go on without reading its keys. The commit checks them."""
+        found = member.executable
+        if not found.only_inserts or member.mode is not Lock.EXCLUSIVE or member.attempts:
+            return False
+        if found.read_first_runs:
+            found.read_first_runs -= 1
+            return False
+        unknown = [key for key in keys if self._locks.get(key) is not Lock.EXCLUSIVE]
+        if not self._values.keys().isdisjoint(unknown):
+            return False
+        self._txn.expect_absent(unknown)
+        self._assuming.append(member)
+        for key in unknown:
+            self._values[key], self._locks[key] = None, Lock.EXCLUSIVE
+        return True
+
+    def _take_effect(self, member: Member) -> None:
+        txn = self._txn
+        for key, value in member.writes.items():
+            if value is None:
+                txn.delete(key)
+            else:
+                txn.put(key, value)
+        self._values.update(member.writes)
+        for counts in member.row_counts:
+            self._block.count_rows(*counts)
+
+    async def _read_round(self, waiting: list[Member]) -> list[Member]:
+        """Read the keys that the members want, and return the members that did not have to leave."""
+        locks, values = self._locks, self._values
+        wanted: dict[Lock, dict[bytes, None]] = {}
+        for member in waiting:
+            assert member.wanted is not None
+            wanted.setdefault(member.mode, {}).update(dict.fromkeys(member.wanted))
+        busy: set[bytes] = set()
+        for mode in (Lock.EXCLUSIVE, Lock.SHARED):
+            if mode in wanted and (keys := [key for key in wanted[mode] if locks.get(key, 0) < mode]):
+                found = await self._txn.get_free(keys, mode)
+                for key, value in found.items():
+                    values.setdefault(key, value)
+                    locks[key] = mode
+                if len(found) < len(keys):
+                    busy.update(key for key in keys if key not in found)
+        if Lock.NONE in wanted:
+            await self._read_unlocked(list(wanted[Lock.NONE]), [one for one in waiting if not one.mode])
+        return [member for member in waiting if self._may_stay(member, busy)] if busy else waiting
+
+    async def _read_unlocked(self, keys: list[bytes], members: list[Member]) -> None:
+        view = self._txn.unlocked_view(at_once=True)
+        found = dict(zip(keys, await view.get(keys), strict=True))
+        for member in members:
+            self._unlocked[member] = [found[key] for key in member.wanted or ()]
+
+    def _may_stay(self, member: Member, busy: set[bytes]) -> bool:
+        """Pass a member on if another transaction has locked one of its keys, and otherwise return True."""
+        for key in member.wanted or ():
+            if key in busy and self._locks.get(key, 0) < member.mode:
+                if self._queue.busy_key or member.mode is not Lock.EXCLUSIVE:
+                    self._send_alone(member)
+                else:
+                    self._remove(member)
+                    member.start()
+                    self._queue.wait_for_lock(member, key)
+                return False
+        return True
+
+    async def _commit(self) -> None:
+        self._block.check_lease()
+        try:
+            with self._txn.nowait_scope():
+                await self._block.commit()
+        except KeyExistsError:
+            for member in self._assuming:
+                member.executable.read_first_runs = READ_FIRST_RUNS
+            raise

@@ -1,0 +1,204 @@
+"""One statement of a batch. It runs on the ordinary executor, to which it looks like a transaction of its own.
+
+A member has no task. Its coroutine runs until it needs keys, and its batch resumes it with their values. Its writes
+stay in its own buffer until it has succeeded, so a member that fails writes nothing (rule B3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
+from types import coroutine
+from typing import Any, Final, Protocol
+
+from txndb.errors import TxndbError
+from txndb.ranges.lockitems import tie_of
+from txndb.sql.bridge import CannotWaitError
+from txndb.sql.catalog.leases import Age
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.session.context import SessionContext
+from txndb.sql.session.planning.source import Source
+from txndb.txn.api import Lock
+
+KEYS_MAX: Final = 128
+WRITE_BYTES_MAX: Final = 64 * 1024
+"""A statement that reads or writes more gains nothing from a batch, and would delay the others."""
+
+Values = list[bytes | None]
+
+
+class MustRunAloneError(Exception):
+    """The statement needs something that a batch does not offer."""
+
+
+class Holder(Protocol):
+    """The queue or the batch that a member is in."""
+
+    def interrupt(self, member: Member) -> None:
+        """End the member with its `interruption`, unless its commit was sent."""
+
+
+class Member:
+    """A statement and the state of its current run. Once `wanted` is None, it has a `result` or an `error`."""
+
+    __slots__ = (
+        "_coroutine",
+        "_notice_count",
+        "_params",
+        "_size",
+        "age",
+        "attempts",
+        "catalog",
+        "context",
+        "error",
+        "executable",
+        "holder",
+        "interruption",
+        "mode",
+        "no_wound",
+        "on_end",
+        "reads",
+        "result",
+        "row_counts",
+        "source",
+        "wanted",
+        "writes",
+    )
+
+    def __init__(
+        self,
+        context: SessionContext,
+        catalog: Catalog,
+        executable: Executable,
+        source: Source,
+        params: Sequence[Any],
+        on_end: Callable[[Member, bool], None],
+    ) -> None:
+        self.context = context
+        self.catalog = catalog
+        self.executable = executable
+        self.source = source
+        self._params = params
+        self.on_end = on_end
+        """It is called once: with True if the result or error stands, and with False if it must run alone."""
+        self.no_wound = context.reads_committed
+        self.holder: Holder | None = None
+        self.age: Age | None = None
+        """The age of its first transaction, which later ones keep (rule K3)."""
+        self.attempts = 0
+        self.interruption: TxndbError | None = None
+        self.mode = Lock.NONE
+        """The lock that the `wanted` keys need. In a statement that writes, NONE asks for a current value."""
+        self._coroutine: Coroutine[Any, Any, tuple[int, Rows]] | None = None
+        self._notice_count = len(context.notices)
+
+    # --- running
+
+    def start(self) -> None:
+        """Run the statement from its beginning until it needs keys."""
+        context, found = self.context, self.executable
+        if self._coroutine is not None:
+            self.undo()
+        self.result: tuple[int, Rows] | None = None
+        self.error: Exception | None = None
+        self.reads: dict[bytes, bytes | None] = {}
+        self.writes: dict[bytes, bytes | None] = {}
+        self.row_counts: list[tuple[int, int, int]] = []
+        self._size = 0
+        x = context.batch_context(self, self.catalog)
+        try:
+            x.params = found.parameters(self.source.values(found, self._params, context.env))
+        except TxndbError as error:
+            self.wanted: Sequence[bytes] | None = None
+            self.error = error
+            return
+        self._coroutine = found.run_without_waiting(x)
+        self.resume(None)
+
+    def resume(self, values: Values | None) -> None:
+        """Continue the statement with the values of the wanted keys."""
+        assert self._coroutine is not None
+        self.wanted = None
+        try:
+            if (
+                self._coroutine.send(values) is not self
+            ):  # it has worked for long, and yields to the event loop
+                self._coroutine.throw(MustRunAloneError())
+        except StopIteration as end:
+            self.result = end.value
+        except Exception as error:  # noqa: BLE001 - it concerns this member only
+            self.error = error
+
+    def undo(self) -> None:
+        """Take back what the run has done to its session. The next run draws the same values from sequences."""
+        if self.wanted is not None:
+            assert self._coroutine is not None
+            self.wanted = None
+            with suppress(MustRunAloneError):
+                self._coroutine.throw(MustRunAloneError())
+        del self.context.notices[self._notice_count :]
+        self.context.sequences.rewind()
+
+    @property
+    def must_run_alone(self) -> bool:
+        return isinstance(self.error, MustRunAloneError | CannotWaitError | RecursionError)
+
+    # --- the transaction that the executor sees
+
+    @coroutine
+    def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> Generator[Member, Values, Values]:
+        """Return the values of keys, when the batch has read them."""
+        if len(keys) + len(self.reads) > KEYS_MAX:
+            raise MustRunAloneError
+        if lock >= Lock.EXCLUSIVE:
+            self.mode = Lock.EXCLUSIVE
+            self.wanted = keys if lock is Lock.EXCLUSIVE else [k for key in keys for k in (key, tie_of(key))]
+        else:
+            self.wanted, self.mode = keys, Lock.SHARED
+        values = yield self
+        if lock is Lock.UPDATE:
+            values = values[::2]
+        return list(map(self.writes.get, keys, values)) if self.writes else values
+
+    async def lock(self, keys: Sequence[bytes]) -> None:
+        if keys:
+            await self.get(keys, Lock.EXCLUSIVE)
+
+    def unlocked_view(self) -> _UnlockedView:
+        return _UnlockedView(self)
+
+    def put(self, key: bytes, value: bytes | None) -> None:
+        self._size += len(key) + len(value or b"")
+        if self._size > WRITE_BYTES_MAX:
+            raise MustRunAloneError
+        self.writes[key] = value
+
+    def delete(self, key: bytes) -> None:
+        self.put(key, None)
+
+    def savepoint(self) -> dict[bytes, bytes | None]:
+        return dict(self.writes)
+
+    def rollback_to(self, savepoint: dict[bytes, bytes | None]) -> None:
+        self.writes = savepoint
+
+    def count_rows(self, table_id: int, old: int, new: int) -> None:
+        self.row_counts.append((table_id, old, new))
+
+
+class _UnlockedView:
+    """Current values without locks, for the parents of foreign keys. The batch commits above their timestamp."""
+
+    timestamp = None
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    @coroutine
+    def get(self, keys: Sequence[bytes]) -> Generator[Member, Values, Values]:
+        member = self._member
+        member.wanted, member.mode = keys, Lock.NONE
+        values = yield member
+        return list(map(member.writes.get, keys, values))

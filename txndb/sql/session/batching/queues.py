@@ -1,0 +1,115 @@
+"""The queues in which statements gather: one for the reads and one for the writes of each range, and one for each row
+whose lock is contended.
+
+A queue has one batch in flight, and the statements that arrive meanwhile form the next. So batches grow with the load,
+and a lone client never waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable
+from typing import Final
+
+from txndb.sql.session.batching.batch import ReadBatch, WriteBatch
+from txndb.sql.session.batching.member import Member
+from txndb.sql.session.services import SqlServices
+
+MEMBERS_MAX: Final = 128
+GATHER_S: Final = 0.001
+"""After a write batch of several clients, the next one waits this long at most for those clients to come back."""
+SLOW_S: Final = 0.02
+"""A batch that takes longer no longer holds up the next."""
+PATIENCE_S: Final = 0.5
+"""A batch that has not sent its commit by then is dissolved. Its members wait alone, each under its own timeouts."""
+
+
+def enqueue(services: SqlServices, member: Member) -> None:
+    """Put a member that has started into the queue of its first key."""
+    key = member.wanted[0] if member.wanted else next(iter(member.writes), b"")
+    queues = services.batch_queues
+    if member.executable.read_only:
+        name: Hashable = services.kv.range_id_of(key)
+    else:
+        name = key, member.no_wound
+        if name not in queues or member.context.waits.lock_us:
+            name = services.kv.range_id_of(key), member.no_wound
+    (queues.get(name) or BatchQueue(services, name, writes=not member.executable.read_only)).add(member)
+
+
+class BatchQueue:
+    """The statements that wait for the next batch. A queue is registered under its name while it is in use."""
+
+    def __init__(self, services: SqlServices, name: Hashable, *, writes: bool, busy_key: bytes = b"") -> None:
+        self.services = services
+        self.busy_key = busy_key
+        self._name = name
+        self._writes = writes
+        self._loop = asyncio.get_running_loop()
+        self._waiting: list[Member] = []
+        self._is_busy = False
+        """Whether a batch is about to start, or is in flight and not slow."""
+        self._expected = 0
+        """The number of members that the next batch waits for, until `_gathering` fires."""
+        self._gathering: asyncio.TimerHandle | None = None
+
+    def add(self, member: Member) -> None:
+        queue: BatchQueue = self.services.batch_queues.setdefault(self._name, self)
+        member.holder = queue
+        queue._waiting.append(member)
+        if not queue._is_busy and len(queue._waiting) >= queue._expected:
+            queue._start_next()
+
+    def wait_for_lock(self, member: Member, key: bytes) -> None:
+        if member.interruption is not None or member.context.waits.lock_us:
+            member.on_end(member, False)
+        else:
+            BatchQueue(self.services, (key, member.no_wound), writes=True, busy_key=key).add(member)
+
+    def interrupt(self, member: Member) -> None:
+        self._waiting.remove(member)
+        member.on_end(member, False)
+
+    def _start_next(self) -> None:
+        if self._gathering is not None:
+            self._gathering.cancel()
+        self._gathering, self._expected = None, 0
+        self._is_busy = bool(self._waiting)
+        if self._is_busy:
+            self.services.host.spawn(self._run_batch(), "batch")
+        else:
+            del self.services.batch_queues[self._name]
+
+    async def _run_batch(self) -> None:
+        members, self._waiting = self._waiting[:MEMBERS_MAX], self._waiting[MEMBERS_MAX:]
+        if not members:
+            self._start_next()
+            return
+        batch = WriteBatch(self, members) if self._writes else ReadBatch(self, members)
+        holds_queue, checks = True, 0
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer, holds_queue, checks
+            checks += 1
+            timer = self._loop.call_later(SLOW_S, check)
+            is_overdue = checks * SLOW_S >= PATIENCE_S
+            if is_overdue or batch.is_interrupted:
+                batch.stop(gives_up=is_overdue)
+            if holds_queue and (is_overdue or not self.busy_key):
+                holds_queue = False
+                self._start_next()
+
+        timer = self._loop.call_later(SLOW_S, check)
+        try:
+            answered = await batch.run()
+        finally:
+            timer.cancel()
+        if not holds_queue:
+            return
+        expected = min(answered + len(self._waiting), MEMBERS_MAX)
+        if self._writes and expected > max(1, len(self._waiting)):
+            self._is_busy, self._expected = False, expected
+            self._gathering = self._loop.call_later(GATHER_S, self._start_next)
+        else:
+            self._start_next()

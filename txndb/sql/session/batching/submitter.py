@@ -1,0 +1,152 @@
+"""A session's side of batching: whether a statement may join a batch, and how it goes on when it has left one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, TypeVar
+
+from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.executable import Executable
+from txndb.sql.session.api import Outcome, Result, command_tag
+from txndb.sql.session.batching.member import Member
+from txndb.sql.session.batching.queues import enqueue
+from txndb.sql.session.guard import Guard
+from txndb.sql.session.planning.planner import Planner, columns_of
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.transactions import Transactions
+from txndb.versions import Since
+
+T = TypeVar("T")
+
+
+class Submitter:
+    """Submits the statements of one session to batches, one at a time."""
+
+    def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
+        self._planner = planner
+        self._transactions = transactions
+        self._guard = guard
+        self._context = transactions.context
+        self._services = self._context.services
+        self._member: Member | None = None
+        self._accepted: tuple[Catalog, Executable, Source]
+        self._on_done: Callable[[Outcome], None]
+        self._ended: asyncio.Future[None] | None = None
+        self.left: Member | None = None
+        """The statement that has left its batch, until the session's caller runs it again."""
+
+    def accepts(self, source: Source) -> bool:
+        """Return whether a statement may run in a batch, and if so keep it for `submit`."""
+        context, transactions, services = self._context, self._transactions, self._services
+        if (
+            transactions.current is not None
+            or not context.may_batch
+            or self.left is not None
+            or transactions.before_commit is not None
+            or context.locks.advisory_lease is not None
+            or (catalog := services.leases.current_catalog()) is None
+        ):
+            return False
+        found = self._planner.valid_plan(catalog, source)
+        if found is None or not found.is_by_key or not source.fits(columns_of(found)):
+            return False
+        if not found.read_only and (
+            context.reads_only
+            or transactions.queries.cursors
+            or services.kv.version_in_use < Since.WAIT_POLICIES
+        ):
+            return False
+        self._accepted = catalog, found, source
+        return not self._guard.is_ending
+
+    def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
+        """Start the accepted statement, or return False if it has to run alone after all."""
+        self._guard.begin_batched(self._interrupt)
+        self._on_done = on_done
+        member = self._member = Member(self._context, *self._accepted, params, self._on_end)
+        member.start()
+        if member.error is not None:  # it needs no batch to fail
+            self._leave(member)
+            return False
+        enqueue(self._services, member)
+        return True
+
+    def _interrupt(self, error: TxndbError) -> None:
+        member = self._member
+        if member is not None and member.holder is not None and member.interruption is None:
+            member.interruption = error
+            member.holder.interrupt(member)
+
+    def _leave(self, member: Member) -> None:
+        member.undo()
+        self._member, self.left = None, member
+        self._guard.end_batched()
+
+    def _on_end(self, member: Member, stands: bool) -> None:
+        if self._ended is not None and not self._ended.done():
+            self._ended.set_result(None)
+        error = member.error if stands else member.interruption
+        if not stands and (error is None or isinstance(error, SessionTimeoutError)):
+            self._leave(member)  # the guard refuses it, if the session is ending
+            self._on_done(None)
+            return
+        if member.wanted is not None:
+            member.undo()
+        context, source, found = self._context, member.source, member.executable
+        self._member = None
+        self._guard.end_batched()
+        context.sequences.stop_recording()
+        source.plan = found.plan
+        spent_us = self._guard.ended_us - self._guard.began_us
+        if error is None:
+            assert member.result is not None
+            count, rows = member.result
+            context.count_statement(source, spent_us, failed=False).rows += count
+            self._on_done(
+                Result(command_tag(found.kind, count), source.described_columns or found.infos, rows)
+            )
+            return
+        context.count_statement(source, spent_us, failed=True)
+        if isinstance(error, TxndbError):
+            self._planner.locate(source, error)
+            context.identity.withhold(error)
+        self._on_done(error)
+
+    async def run_alone(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run the statement that has left its batch. It keeps its start time, its age and its sequence values."""
+        member, self.left = self.left, None
+        assert member is not None
+        self._transactions.inherited_age = member.age
+        try:
+            return await self._guard.run(work, self._guard.batched_since_s, goes_on=True)
+        finally:
+            self.forget()
+
+    def forget(self) -> None:
+        """Forget the statement that has left its batch."""
+        self.left = self._transactions.inherited_age = None
+        self._context.sequences.stop_recording()
+
+    async def run(self, params: Sequence[object]) -> Result | None:
+        """Run the accepted statement in a batch, or return None if it has to run alone."""
+        done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        if not self.submit(params, lambda outcome: None if done.done() else done.set_result(outcome)):
+            return None
+        try:
+            outcome = await done
+        except asyncio.CancelledError:
+            await self.close()
+            raise
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    async def close(self) -> None:
+        """End the statement that is in a batch. If its commit was sent, wait for the outcome (rule M7)."""
+        self._interrupt(ShutdownError("terminating connection due to administrator command"))
+        if self._member is not None:
+            self._ended = asyncio.get_running_loop().create_future()
+            await self._ended
+        self.forget()
