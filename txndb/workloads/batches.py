@@ -60,6 +60,15 @@ class Batches:
         self._invoked += 1
         key = self._invoked // (self.operations_per_key * _KEYS_LIVE) * _KEYS_LIVE + rng.randrange(_KEYS_LIVE)
         where = ("k = $1", "name = $1 + 1000000")[rng.random() < 0.3]
+        if rng.random() < 0.03:
+            await self._replace_index(client)
+        elif rng.random() < 0.35:
+            await self._read(client, key, where)
+        else:
+            await self._change(client, key, where)
+
+    async def _change(self, client: SqlClient, key: int, where: str) -> None:
+        rng = client.rng
         old, self._values = self._last.get(key, 0), self._values + 1
         new, update = self._values, f"UPDATE batched SET v = $2 WHERE {where} AND v = $3"
 
@@ -99,12 +108,6 @@ class Batches:
             ("cas", (old, new), compare_and_set),
             ("cas", (old, new), lambda: client.transaction(in_block)),
         )
-        if rng.random() < 0.03:
-            await self._replace_index(client)
-            return
-        if rng.random() < 0.35:
-            await self._read(client, key, where)
-            return
         f, argument, change = rng.choice(changes)
 
         async def perform() -> object:

@@ -165,7 +165,7 @@ class CatalogFunction(Function):
     reads_catalog: bool = True
     """Whether a stable function may look up anything, and so needs the newest catalog (rule D10)."""
     uses_transaction: bool = False
-    """Whether a stable function tells one transaction from another."""
+    """Whether a stable function needs its statement to have a transaction of its own (rule B4)."""
 
 
 def skip_null(merge: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:

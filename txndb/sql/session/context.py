@@ -26,12 +26,12 @@ from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
+from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
 from txndb.sql.session.api import Notice
 from txndb.sql.session.block import WEAK_LEVELS, Block, reading
 from txndb.sql.session.identity import Identity
 from txndb.sql.session.notifications import Inbox
-from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.timeouts import Timeouts
@@ -169,11 +169,13 @@ class SessionContext:
             noted |= tracking.noted
         tracking.noted, self.info.running = noted, block
 
-    def count_statement(self, source: Source, spent_us: int, *, failed: bool) -> StatementCounts:
+    def count_statement(
+        self, text: str, plan: Plan | None, spent_us: int, *, failed: bool
+    ) -> StatementCounts:
         """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
-        info = self.info
-        return self.services.statements.count(
-            info.role_id, info.database_id, source.text, source.plan, max(0, spent_us), failed=failed
+        info, statements = self.info, self.services.statements
+        return statements.count(
+            info.role_id, info.database_id, text, plan, spent_us * (spent_us > 0), failed=failed
         )
 
     def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:

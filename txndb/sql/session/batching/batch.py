@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -43,7 +44,7 @@ class Queue(Protocol):
         """Pass on a member that needs a key which another transaction has locked."""
 
 
-class Batch:
+class Batch(ABC):
     """The part that read and write batches share."""
 
     def __init__(self, queue: Queue, members: list[Member], block: Block) -> None:
@@ -104,11 +105,13 @@ class Batch:
             else:
                 self._send_alone(member)
 
+    @abstractmethod
     async def _execute(self) -> None:
-        raise NotImplementedError
+        """Run the members until each has finished or left."""
 
+    @abstractmethod
     async def _commit(self) -> None:
-        raise NotImplementedError
+        """End the snapshot or transaction. If this returns, the members' results and errors stand."""
 
     def _remove(self, member: Member) -> None:
         """Take a member out. It keeps the batch's age, made unique because ages are a total order (rule K3)."""

@@ -98,17 +98,16 @@ class Submitter:
         self._member = None
         self._guard.end_batched()
         context.sequences.stop_recording()
-        source.plan = found.plan
         spent_us = self._guard.ended_us - self._guard.began_us
         if error is None:
             assert member.result is not None
             count, rows = member.result
-            context.count_statement(source, spent_us, failed=False).rows += count
+            context.count_statement(source.text, found.plan, spent_us, failed=False).rows += count
             self._on_done(
                 Result(command_tag(found.kind, count), source.described_columns or found.infos, rows)
             )
             return
-        context.count_statement(source, spent_us, failed=True)
+        context.count_statement(source.text, found.plan, spent_us, failed=True)
         if isinstance(error, TxndbError):
             self._planner.locate(source, error)
             context.identity.withhold(error)
