@@ -75,3 +75,5 @@ class Since:
     """An attempt is committed once all its prepares are applied (rule M8), and decisions are forgotten in bulk."""
     WOUND_AFTER_GRACE: Final = 7
     """A lock request may wait for a younger holder, while probes look for a deadlock (rule K9)."""
+    RANGE_DELETIONS: Final = 7
+    """A large index that is dropped is retired, and later removed from each range by one command."""

@@ -123,6 +123,17 @@ class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=F
     after: bytes = b""
 
 
+class ClearCommand(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
+    """Raise the threshold and remove all versions in [start, end), a span that no descriptor has named since before the
+    threshold. Since cluster version 7."""
+
+    term: int
+    generation: int
+    threshold: Timestamp
+    start: bytes
+    end: bytes
+
+
 class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
     """Write versions of keys that no reader can see yet. Since cluster version 2."""
 
@@ -221,6 +232,7 @@ Command = (
     | SplitCommand
     | GcCommand
     | OutcomeGcCommand
+    | ClearCommand
     | IngestCommand
     | FixBoundCommand
     | FreezeCommand

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from txndb.ranges import api
 
@@ -11,13 +11,24 @@ SAMPLES_MIN: Final = 32
 SHARE_MIN: Final = 0.25
 """The smallest share of the requests that each side of a split must get."""
 CROSSING_MAX: Final = 0.1
-"""The largest share of the requests that may touch both sides: such a commit takes two phases after the split."""
+"""The largest share of the requests that may touch both sides: each becomes two after the split."""
+CROSSING_COMMITS_MAX: Final = 0.05
+"""The largest share of the commits that may touch both sides. Such a commit takes two phases after the split, which
+costs several times as much and holds its locks longer."""
+
+
+class Sample(NamedTuple):
+    """The lowest and the highest key of a request."""
+
+    low: bytes
+    high: bytes
+    is_commit: bool
 
 
 class Meter:
     """The load of one range during one term of leadership."""
 
-    __slots__ = ("_every", "_read_us", "load", "requests", "samples", "since_us", "warm_us")
+    __slots__ = ("_every", "_read_us", "_spreads_reads", "load", "requests", "samples", "since_us", "warm_us")
 
     def __init__(self, now_us: int) -> None:
         self.since_us = self._read_us = now_us
@@ -26,9 +37,10 @@ class Meter:
         self.requests = 0
         self.load = 0
         """Requests per second, averaged over the last few seconds."""
-        self.samples: list[tuple[bytes, bytes]] | None = None
-        """While a split key is sought: the lowest and highest keys of sampled requests, in order of time."""
+        self.samples: list[Sample] | None = None
+        """While a split key is sought: the sampled requests, in order of time."""
         self._every = 1
+        self._spreads_reads = False
 
     def read(self, now_us: int) -> int:
         """Bring `load` up to date. Called about once a second."""
@@ -38,16 +50,19 @@ class Meter:
         self.requests, self._read_us = 0, now_us
         return self.load
 
-    def begin_sampling(self) -> None:
-        """Sample requests until `cut` is called."""
-        self.samples, self._every = [], 1
+    def begin_sampling(self, *, spreads_reads: bool = False) -> None:
+        """Sample requests until `cut` is called. With `spreads_reads`, a split that divides the keys of one read is
+        worth its second request, because the halves can go to other nodes."""
+        self.samples, self._every, self._spreads_reads = [], 1, spreads_reads
 
     def sample(self, request: api.Request) -> None:
         """Sample a request. The rate decreases, so that the samples cover the whole period."""
         if self.samples is None or self.requests % self._every:
             return
         if keys := _keys_of(request):
-            self.samples.append((min(keys), max(keys)))
+            if self._spreads_reads and isinstance(request, api.SnapshotGet):
+                keys = [keys[len(self.samples) % len(keys)]]
+            self.samples.append(Sample(min(keys), max(keys), isinstance(request, api.OnePhase | api.Prepare)))
         if len(self.samples) >= SAMPLES_MAX:
             # The step is odd, or only one kind of alternating reads and commits would be seen.
             self.samples, self._every = self.samples[::3], self._every * 3
@@ -60,10 +75,15 @@ class Meter:
             return None
         earlier, later = sorted(samples[: len(samples) // 2]), samples[len(samples) // 2 :]
         for tenths in (5, 6, 4, 7):
-            cut = earlier[len(earlier) * tenths // 10][0]
-            left = sum(high < cut for _, high in later) / len(later)
-            right = sum(low >= cut for low, _ in later) / len(later)
-            if min(left, right) >= SHARE_MIN and 1 - left - right <= CROSSING_MAX:
+            cut = earlier[len(earlier) * tenths // 10].low
+            left = sum(one.high < cut for one in later) / len(later)
+            right = sum(one.low >= cut for one in later) / len(later)
+            commits = [one.low < cut <= one.high for one in samples if one.is_commit]
+            if (
+                min(left, right) >= SHARE_MIN
+                and 1 - left - right <= CROSSING_MAX
+                and sum(commits) <= CROSSING_COMMITS_MAX * len(commits)
+            ):
                 return cut
         return None
 

@@ -27,6 +27,7 @@ from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
 from txndb.ranges import api
 from txndb.ranges.command import (
+    ClearCommand,
     Command,
     GcCommand,
     IngestCommand,
@@ -57,6 +58,7 @@ from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
+_COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
 RAFT_READY = RaftReady()
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
@@ -282,7 +284,7 @@ class Replica:
                 self.out.append(MergeApplied(effect.command.right))
             if leaseholder is not None:
                 leaseholder.on_applied(effect)
-                if isinstance(effect.command, GcCommand | OutcomeGcCommand):
+                if type(effect.command) in _COLLECTING:
                     self.out.append(Collected(effect))
         if state.descriptor.generation != generation:
             self.out.append(DescriptorChanged(state.descriptor))

@@ -23,6 +23,7 @@ from itertools import chain
 import msgspec
 from msgspec.structs import replace
 
+from txndb.encoding.keys import data_span
 from txndb.errors import InternalError
 from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import KIND_CONFIG, Config, Entry
@@ -31,6 +32,7 @@ from txndb.ranges.api import ABORTED, COMMITTED, TxnMeta, Write
 from txndb.ranges.command import (
     AbortCommand,
     ChecksumCommand,
+    ClearCommand,
     CloseCommand,
     Command,
     DecideCommand,
@@ -289,6 +291,7 @@ class RangeState:
             SplitCommand: self._on_split,
             GcCommand: self._on_gc,
             OutcomeGcCommand: self._on_outcome_gc,
+            ClearCommand: self._on_clear,
             IngestCommand: self._on_ingest,
             FixBoundCommand: self._on_bound,
             FreezeCommand: self._on_freeze,
@@ -729,10 +732,20 @@ class RangeState:
     def _on_checksum(self, batch: WriteBatch, entry: Entry, command: ChecksumCommand) -> Effect:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, pairs=self.pairs())
 
-    def _on_gc(self, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
-        if command.threshold > self.gc_threshold:
-            self.gc_threshold = command.threshold
+    def _raise_gc_threshold(self, batch: WriteBatch, threshold: Timestamp) -> None:
+        if threshold > self.gc_threshold:
+            self.gc_threshold = threshold
             self._put_settings(batch)
+
+    def _on_clear(self, batch: WriteBatch, entry: Entry, command: ClearCommand) -> Effect:
+        self._raise_gc_threshold(batch, command.threshold)
+        batch.delete_range(*data_span(command.start, command.end))
+        self.dead.on_writes(command.start, command.end)
+        self.pages.on_writes(command.start, command.end)
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _on_gc(self, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
+        self._raise_gc_threshold(batch, command.threshold)
         page = mvcc.gc(
             self.engine,
             batch,
@@ -748,37 +761,40 @@ class RangeState:
         if command.before > self.outcome_gc_ts:
             self.outcome_gc_ts = command.before
             self._put_settings(batch)
+        before = command.before.to_bytes(8, "big")
         resume = after = b""
-        for examined, (key, value, anchor, attempt) in enumerate(self._outcomes_from(command), 1):
-            if attempt_start(AttemptId(attempt)) < command.before:
+        for examined, (key, value) in enumerate(self._outcomes_from(command, before), 1):
+            if key[-16:-8] < before:
                 record = _decode_outcome(value)
                 # An unresolved decision stays (M5), and so does an outcome that may just have been asked for (M7).
                 if not record.participants and record.at < command.before:
                     batch.delete(key)
             if examined >= command.records_max:
-                resume, after = anchor, attempt
+                resume, after = keys.decode_outcome_key(key)
                 break
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=resume, resume_after=after)
 
-    def _outcomes_from(self, command: OutcomeGcCommand) -> Iterator[tuple[bytes, bytes, bytes, bytes]]:
-        """Yield (key, value, anchor, attempt) of the outcome records that a batch may examine. Only one or two records
-        that are too young are yielded per anchor: attempts are ordered by their start, so the rest are younger still,
-        and a row that is written constantly has a million of them."""
+    def _outcomes_from(self, command: OutcomeGcCommand, before: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the outcome records that a batch may examine. A key ends in its attempt's 16 bytes, which begin with
+        the start timestamp. Only one or two records that are too young are yielded per anchor: the rest are younger
+        still, and a row that is written constantly has a million of them."""
         start, end = keys.outcome_span(command.start, command.end)
         if command.after:
             start = keys.outcome_key(command.start, AttemptId(command.after)) + b"\0"
         young = None
         while start:
             seek = b""
-            for key, value in self.engine.iterate(start, end):
-                anchor, attempt = keys.decode_outcome_key(key)
-                yield key, value, anchor, attempt
-                if attempt_start(AttemptId(attempt)) < command.before:
+            for pair in self.engine.iterate(start, end):
+                yield pair
+                key = pair[0]
+                if key[-16:-8] < before:
                     continue
-                if anchor == young:  # the second young one: one step is cheaper than a seek, but many are not
-                    seek = keys.outcome_span(anchor + b"\0", command.end)[0]
+                if (
+                    key[:-16] == young
+                ):  # the second young one: one step is cheaper than a seek, but many are not
+                    seek = keys.outcome_span(keys.decode_outcome_key(key)[0] + b"\0", command.end)[0]
                     break
-                young = anchor
+                young = key[:-16]
             start = seek
 
     # -- birth, snapshots ----------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """Limits so small that a short run reaches the code paths of large transactions: writes prepared in parts and bounded
-last, parts resolved out of turn for their readers, pages locked as spans, and direct index backfills. Advisory lock
-leases are short enough to expire."""
+last, parts resolved out of turn for their readers, pages locked as spans, direct index backfills and range deletions.
+Advisory lock leases are short enough to expire."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
 from txndb.sql.commands import concurrent_index
-from txndb.sql.ddl import backfill
+from txndb.sql.ddl import backfill, garbage
 from txndb.sql.session.advisory import table as advisory
 from txndb.txn import commit
 
@@ -22,6 +22,7 @@ SMALL: Final = (
     Variant(leaseholder, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
+    Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
     Variant(advisory, "LEASE_US", advisory.LEASE_US // 3),
     Variant(advisory, "JOINING_LEFT_US", advisory.JOINING_LEFT_US // 3),

@@ -50,12 +50,35 @@ def test_a_busy_range_splits_where_its_load_halves_and_merges_when_it_is_over(mo
     ids=["one", "ascending", "pairs"],
 )
 def test_load_that_no_cut_halves(keys):
+    assert cut_of(api.SnapshotGet(1, [b"%05d" % key for key in keys(i)]) for i in range(5000)) is None
+
+
+def cut_of(requests, **options):
     meter = Meter(0)
-    meter.begin_sampling()
-    for number in range(5000):
+    meter.begin_sampling(**options)
+    for request in requests:
         meter.requests += 1
-        meter.sample(api.SnapshotGet(1, [b"%05d" % key for key in keys(number)]))
-    assert meter.cut() is None
+        meter.sample(request)
+    return meter.cut()
+
+
+@pytest.mark.parametrize("crossing", [False, True])
+def test_a_split_does_not_make_commits_take_two_phases(crossing):
+    """The commits are few among the requests, but each transaction has one."""
+    rng, requests = Random(1), []
+    for _ in range(300):
+        keys = [b"%05d" % rng.randrange(1000) for _ in range(12)]
+        requests += [api.SnapshotGet(1, [key]) for key in keys]
+        writes = [(key, b"") for key in keys[: 1 + crossing]]
+        requests.append(api.OnePhase(None, b"", [], writes, keys[0], 0, 0, 0))
+    assert (cut_of(requests) is None) == crossing
+
+
+def test_reads_of_many_keys_are_divided_only_where_other_nodes_can_take_them():
+    rng = Random(1)
+    requests = [api.SnapshotGet(1, [b"%05d" % rng.randrange(1000) for _ in range(6)]) for _ in range(900)]
+    assert cut_of(requests) is None
+    assert b"00400" < cut_of(requests, spreads_reads=True) < b"00600"
 
 
 @pytest.mark.parametrize("seed", range(10))

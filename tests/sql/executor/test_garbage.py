@@ -1,4 +1,4 @@
-"""Collecting what dropped tables left: chunk behind chunk, without reading again what is deleted already."""
+"""Collecting dropped tables without range deletions: in chunks, without reading again what is deleted already."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 
 from tests.sql.harness import Database, run_async
 from txndb.sql.ddl import garbage
+from txndb.versions import Since
 
 ROWS = 95
 CHUNK = 10
@@ -15,6 +16,7 @@ def test_each_chunk_goes_on_behind_the_keys_that_are_deleted(monkeypatch: pytest
     """From the beginning it would read every tombstone so far, with every chunk: the work would grow as the square."""
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
     db = Database()
+    db.kv.version_in_use = Since.RANGE_DELETIONS - 1
     tombstones = 0
     read = db.kv.read
 
@@ -39,6 +41,7 @@ def test_each_chunk_goes_on_behind_the_keys_that_are_deleted(monkeypatch: pytest
 def test_a_bounded_collection_is_gone_on_with_by_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
     db = Database()
+    db.kv.version_in_use = Since.RANGE_DELETIONS - 1
 
     async def story() -> list[int]:
         session = await db.session()

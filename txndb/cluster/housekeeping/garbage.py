@@ -7,6 +7,8 @@ Invariants:
 1. At most one batch that this node has proposed is not applied yet.
 2. A range that was fully collected and has not been written since is left alone, so that it can quiesce.
 3. A range is measured again when it may have lost versions: it may be small enough to merge.
+4. A range's outcomes are walked once in each period of their TTL, so that each is examined about twice in its life.
+5. A retired span is cleared only under a threshold above its retirement: no read of the time before is served then.
 """
 
 from __future__ import annotations
@@ -17,16 +19,18 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import data_span
 from txndb.errors import TxndbError
 from txndb.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
 from txndb.limits import OUTCOME_TTLS_MAX
 from txndb.ranges import keys
-from txndb.ranges.command import GcCommand, OutcomeGcCommand
+from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_holds
+from txndb.sql.ddl.garbage import RetiredSpan, read_retired
 from txndb.versions import Since
 
 PAUSE_S: Final = 0.05
@@ -41,7 +45,7 @@ EXAMINED_MAX: Final = 4_096
 ROUNDS_PER_TTL: Final = 32
 """Rounds per TTL of versions: with a TTL of four hours, a version may stay some minutes longer."""
 
-Command = GcCommand | OutcomeGcCommand
+Command = GcCommand | OutcomeGcCommand | ClearCommand
 
 
 class GarbageCollector:
@@ -54,6 +58,8 @@ class GarbageCollector:
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
+        self._outcomes_collected: dict[RangeId, Timestamp] = {}
+        """For each range: the timestamp before which its outcomes were fully collected."""
 
     async def collect(self) -> None:
         """Run one round over all ranges that this node leads, unless a round is running."""
@@ -61,9 +67,13 @@ class GarbageCollector:
             return
         self._running = True
         try:
-            if list(self._node.store.leaders()):
-                self._holds = await self._read_holds()
+            if not list(self._node.store.leaders()):
+                return
+            self._holds = await self._read_holds()
+            retired = await self._read_retired()
             for replica in list(self._node.store.leaders()):
+                for span in retired:
+                    await self._clear(replica, span)
                 for make in (self._versions, self._outcomes):
                     # A clock that is ahead would remove versions that every snapshot needs (T1).
                     if replica.leaseholder is not None and self._node.clock.within_bound():
@@ -80,6 +90,31 @@ class GarbageCollector:
                 return await read_holds(self._node) if self._node.version_in_use >= Since.BACKUPS else []
         except (TxndbError, TimeoutError):
             return None
+
+    async def _read_retired(self) -> list[RetiredSpan]:
+        """Read the retired spans that may be old enough to clear. If they cannot be read, the next round will."""
+        node = self._node
+        before = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us))
+        try:
+            async with asyncio.timeout(HOLDS_S):
+                return (
+                    await read_retired(node, before) if node.version_in_use >= Since.RANGE_DELETIONS else []
+                )
+        except (TxndbError, TimeoutError):
+            return []
+
+    async def _clear(self, replica: Replica, span: RetiredSpan) -> None:
+        """Remove a range's part of a retired span, if it has one that no read needs."""
+        holder = replica.leaseholder
+        if holder is None or not self._node.clock.within_bound():
+            return
+        state, here = holder.state, holder.state.descriptor
+        start, end = max(span.start, here.start), min(span.end, here.end)
+        if start >= end or span.at >= (threshold := self._threshold(here, self._node.env.time.wall_us())):
+            return
+        if next(self._node.engine.iterate(*data_span(start, end)), None) is not None:
+            if await self._apply(replica, ClearCommand(holder.term, here.generation, threshold, start, end)):
+                state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
 
     def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the GC threshold. Versions that backups protect stay up to a limit, and while the protected timestamps
@@ -99,14 +134,15 @@ class GarbageCollector:
             if range_id == replica.range_id and command == effect.command and not waiter.done():
                 waiter.set_result(effect)
 
-    async def _collect(self, replica: Replica, command: Command) -> None:
-        threshold = command.threshold if isinstance(command, GcCommand) else Timestamp(0)
+    async def _collect(self, replica: Replica, command: GcCommand | OutcomeGcCommand) -> None:
         while (effect := await self._apply(replica, command)) is not None:
             if not effect.resume:
-                if threshold:
-                    self._collected[replica.range_id] = (command.generation, threshold)
-                if threshold and replica.state is not None:
-                    replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
+                if isinstance(command, OutcomeGcCommand):
+                    self._outcomes_collected[replica.range_id] = command.before
+                elif command.threshold:
+                    self._collected[replica.range_id] = (command.generation, command.threshold)
+                    if replica.state is not None:
+                        replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
                 return
             await asyncio.sleep(PAUSE_S)
             command = msgspec.structs.replace(command, start=effect.resume)
@@ -147,9 +183,14 @@ class GarbageCollector:
         """Make the command that collects outcomes. It spares attempts that hold locks here: they may still commit
         (M6)."""
         here, ttl_us = leaseholder.state.descriptor, self._node.options.outcome_ttl_us
+        before = make_timestamp(max(0, now_us - ttl_us))
+        known = self._outcomes_collected.get(here.range_id)
+        if known is not None and before - known < make_timestamp(ttl_us):
+            return None
         if next(self._node.engine.iterate(*keys.outcome_span(here.start, here.end)), None) is None:
             return None
-        before = make_timestamp(max(0, now_us - ttl_us))
         oldest = min((attempt_start(AttemptId(a)) for a in leaseholder.locks.entries), default=before)
         before = max(min(before, oldest), make_timestamp(max(0, now_us - ttl_us * OUTCOME_TTLS_MAX)))
+        if known is not None and before <= known:
+            return None
         return OutcomeGcCommand(leaseholder.term, here.generation, before, here.start, here.end, ROWS_MAX)

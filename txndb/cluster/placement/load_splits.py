@@ -63,7 +63,8 @@ class LoadSplitter:
             del self.cutting[range_id]
 
     async def _find_split_key(self, holder: Leaseholder) -> bytes | None:
-        holder.meter.begin_sampling()
+        has_other_nodes = len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
+        holder.meter.begin_sampling(spreads_reads=has_other_nodes)
         await asyncio.sleep(SAMPLING_S)
         cut = holder.meter.cut()
         still = 0 < self._node.policy.settings.range_split_load < holder.meter.load

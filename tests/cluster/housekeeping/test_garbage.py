@@ -1,0 +1,101 @@
+"""Garbage collection in proportion: range deletions for dropped tables, and few walks over outcomes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cluster.leaseworld import OUTCOME_TTL_US, LeaseWorld
+from txndb.cluster.housekeeping.garbage import GarbageCollector
+from txndb.encoding.keys import TABLES, data_span, prefix_end
+from txndb.errors import SnapshotTooOldError
+from txndb.ranges import keys
+from txndb.ranges.state import RangeState
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
+from txndb.sql.catalog.store import garbage_span
+from txndb.versions import Since
+
+ROWS = 40
+
+
+@pytest.fixture(autouse=True)
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("txndb.sql.ddl.garbage.GARBAGE_CHUNK_KEYS", 10)
+
+
+def with_table(world: LeaseWorld) -> LeaseWorld:
+    world.at(
+        1,
+        "CREATE TABLE t (k int PRIMARY KEY)",
+        "CREATE TABLE kept AS SELECT 7",
+        f"INSERT INTO t SELECT generate_series(1, {ROWS})",
+    )
+    return world
+
+
+def versions(world: LeaseWorld) -> set[int]:
+    """How many versions of rows each node stores, without the one of the table that is kept."""
+    span = data_span(TABLES, prefix_end(TABLES))
+    return {len(list(world.node(number).engine.iterate(*span))) - 1 for number in (1, 2, 3)}
+
+
+def pairs(world: LeaseWorld, start: bytes, end: bytes, at=None) -> int:
+    async def count() -> int:
+        return sum([len(page) async for page in world.node(1).snapshot(at).scan(start, end)])
+
+    return world.run(count())
+
+
+@pytest.mark.parametrize("statement", ["DROP TABLE t", "TRUNCATE t"])
+def test_a_large_table_stays_readable_and_then_goes_without_a_tombstone(statement: str) -> None:
+    world = with_table(LeaseWorld())
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (20)")
+    before = world.node(1).snapshot().fix()
+    world.at(1, statement, "VACUUM")
+    world.wait(2)
+    assert versions(world) == {ROWS}
+    assert pairs(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
+
+    world.wait(5)
+    assert versions(world) == {0} and pairs(world, *garbage_span()) == 0
+    assert world.at(1, "SELECT * FROM kept") == [(7,)]
+    with pytest.raises(SnapshotTooOldError):
+        pairs(world, TABLES, prefix_end(TABLES), before)
+
+
+def test_a_range_deletion_alone_refuses_earlier_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(GarbageCollector, "_versions", lambda *_: None)
+    world = with_table(LeaseWorld())
+    before = world.node(1).snapshot().fix()
+    world.at(1, "DROP TABLE t", "VACUUM")
+    world.wait(5)
+    assert versions(world) == {0}
+    with pytest.raises(SnapshotTooOldError):
+        pairs(world, TABLES, prefix_end(TABLES), before)
+
+
+def test_a_dropped_table_stays_while_a_backup_protects_it() -> None:
+    world = with_table(LeaseWorld())
+    before = world.node(1).snapshot().fix()
+    world.run(ProtectedTimestamps(world.node(1), "backups").add(ProtectedTimestamp(before, ())))
+    world.at(1, "DROP TABLE t", "VACUUM")
+    world.wait(5.5)
+    assert pairs(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
+    world.wait(3)
+    assert versions(world) == {0}
+
+
+def test_older_members_delete_a_large_table_key_by_key() -> None:
+    world = with_table(LeaseWorld(binary_version=Since.RANGE_DELETIONS - 1))
+    world.at(1, "DROP TABLE t", "VACUUM")
+    world.wait(0.5)
+    assert versions(world) == {2 * ROWS}
+
+
+def test_outcomes_are_walked_once_in_each_period_of_their_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    walks, walk = [], RangeState._on_outcome_gc
+    monkeypatch.setattr(RangeState, "_on_outcome_gc", lambda *args: walks.append(1) or walk(*args))
+    world = with_table(LeaseWorld(started=1))
+    span = keys.outcome_span(TABLES, prefix_end(TABLES))
+    assert list(world.node(1).engine.iterate(*span))
+    world.wait(2.5 * OUTCOME_TTL_US / 1e6)
+    assert len(walks) == 3 and not list(world.node(1).engine.iterate(*span))
