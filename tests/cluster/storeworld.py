@@ -179,6 +179,7 @@ class StoreWorld:
             bootstrap_batch(birth, each, ME, Timestamp(0))
         self.engine.write(birth)
         self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
+        self.is_volatile = False
         self.room = RoomDisk()
         self.log_disk: Disk = self.room
         self.collected: Callable[[Replica, Effect], None] = lambda replica, effect: None

@@ -122,6 +122,14 @@ def test_a_cursor_reads_what_new_iterators_read(engine: Engine) -> None:
         )
 
 
+def test_first_pairs_are_those_of_new_iterators(engine: Engine) -> None:
+    write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 5)))
+    rng = random.Random(1)
+    for count in (1, 1, 1, 2, 3, 200):
+        spans = [(b"%03d" % at, b"%03d" % (at + rng.randrange(6))) for at in rng.choices(range(110), k=count)]
+        assert list(engine.first_pairs(spans)) == [next(engine.iterate(*span), None) for span in spans]
+
+
 def test_sync_and_memtable_flushes_change_nothing_visible(engine: Engine) -> None:
     for i in range(20):
         write(engine, ("put", b"k%02d" % i, b"v"))

@@ -88,6 +88,8 @@ class Environment(Protocol):
     engine_io: IoExecutor
     """Runs the engine's syncs and checkpoints."""
     log_disk: Disk
+    is_volatile: bool
+    """Whether the log and the engine end with the process, so that nothing need wait for a flush."""
     rand: Rand
     page_cache_bytes: int
     """The size of the cache of scanned pages. It is known once the engine is open."""

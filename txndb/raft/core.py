@@ -1288,24 +1288,13 @@ class Raft:
             sends_early=self.role is Role.LEADER and soft_state is None,
         )
 
-    def has_committed(self) -> bool:
-        """Whether `take_committed` would return something."""
-        return (
-            self._handed < self.commit
-            and self._handed < self._durable_commit()
-            and self._soft == (self.term, Role.LEADER, self.id)
-            and self.role is Role.LEADER
-            and not self._applies_later
-        )
-
     def take_committed(self) -> Sequence[Entry]:
         """Hand out a leader's committed entries that are durable here, even while a Ready is outstanding. The driver
-        applies them at once, and calls `applied_to`."""
-        return self._hand_out(self._durable_commit()) if self.has_committed() else ()
-
-    def _durable_commit(self) -> int:
-        """Followers alone may commit an entry, but the leader applies it only once its own disk has it (B5)."""
-        return self.commit if self.commit < self.stable else self.stable
+        applies them at once, and calls `applied_to`. Followers alone may commit an entry, so `stable` may lag (B5)."""
+        last = self.commit if self.commit < self.stable else self.stable
+        if last <= self._handed or self.role is not Role.LEADER or self._applies_later:
+            return ()
+        return self._hand_out(last) if self._soft == (self.term, self.role, self.leader) else ()
 
     def _hand_out(self, last: int) -> Sequence[Entry]:
         """Return the next committed entries up to `last` for the driver to apply."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -40,24 +40,8 @@ class ReplicaReader:
     def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
         """Return the values as of `at` and the newest version among them, or None as soon as they exceed the size of a
         response: a thousand rows may be gigabytes."""
-        newest, size_bytes = 0, 0
-        values: list[bytes | None] = [None] * len(keys)
-        reader: Reader = self.state.engine
-        order: Sequence[int] = range(len(keys))
-        if len(keys) > 1:
-            order = sorted(order, key=keys.__getitem__)
-            reader = mvcc.cursor(self.state.engine, keys[order[-1]] + b"\0")
-        get = mvcc.get
-        for place in order:
-            value, version = get(reader, keys[place], at)
-            if version > newest:
-                newest = version
-            if value is not None:
-                values[place] = value
-                size_bytes += len(value)
-                if size_bytes > ANSWER_BYTES_MAX:
-                    return None
-        return values, Timestamp(newest)
+        found = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
+        return found and (found[0], Timestamp(found[1]))
 
     def gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
         """Like `gather`, for consecutive keys: one scan replaces a lookup per key."""

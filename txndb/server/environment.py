@@ -97,6 +97,7 @@ class RealEnvironment:
         cache_bytes: int | None = None,
     ) -> None:
         self._cache_bytes = cache_bytes
+        self.is_volatile = data is None
         self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self._workers: tuple[ThreadIo | InlineIo, ...] = (
             (InlineIo(), InlineIo()) if data is None else (ThreadIo("txndb-log"), ThreadIo("txndb-engine"))

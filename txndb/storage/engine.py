@@ -7,7 +7,7 @@ its batches (rule P3).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 Op = tuple[int, bytes, bytes]
@@ -60,6 +60,10 @@ class Engine(Reader, Protocol):
     def cursor(self, end: bytes) -> Reader:
         """Return a reader that makes many short iterations below `end` cheaper, above all in ascending order. It is for
         use between two writes, and each iteration ends the one before."""
+
+    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
+        """Yield the first pair in each of one or more spans, or None for an empty one. It is for use between two
+        writes."""
 
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""

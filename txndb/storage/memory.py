@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -46,6 +46,12 @@ class MemoryEngine:
 
     def cursor(self, end: bytes) -> Reader:
         return self
+
+    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
+        data = self._map
+        for start, end in spans:
+            key = next(data.irange(start), end)
+            yield (key, data[key]) if key < end else None
 
     # ---- writing
 

@@ -143,6 +143,32 @@ def get(reader: Reader, key: bytes, ts: int = TIMESTAMP_MAX) -> tuple[bytes | No
     return None, 0
 
 
+def get_all(
+    engine: Engine, keys: Sequence[bytes], ts: int, bytes_max: int
+) -> tuple[list[bytes | None], int] | None:
+    """Return the values of keys at `ts` and the newest version among them, tombstones included. Return None as soon as
+    the values exceed `bytes_max`."""
+    suffix = b"\x01" + (TIMESTAMP_MAX - ts).to_bytes(8, "big")
+    spans = [
+        ((raw := DATA + key.replace(b"\x00", b"\x00\xff") + b"\x00") + suffix, raw + _AFTER_VERSIONS)
+        for key in keys
+    ]
+    values: list[bytes | None] = []
+    newest = b"\xff" * 8
+    for pair in engine.first_pairs(spans) if spans else ():
+        if pair is None:
+            values.append(None)
+            continue
+        engine_key, stored = pair
+        if (version := engine_key[-8:]) < newest:
+            newest = version
+        value = (stored if stored[0] else stored[1:]) if stored else None
+        values.append(value)
+        if value and (bytes_max := bytes_max - len(value)) < 0:
+            return None
+    return values, TIMESTAMP_MAX - int.from_bytes(newest, "big")
+
+
 # ---- scans ---------------------------------------------------------------------------------------------------------
 
 

@@ -26,7 +26,8 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from operator import itemgetter
 from typing import Final
 
 from rocksdict import (
@@ -61,6 +62,7 @@ BACKLOG_MAX: Final = {
 }
 """The engine is behind with this much unfinished background work. RocksDB's own defaults are much the same."""
 STEPS_BEFORE_SEEK: Final = 6
+_END: Final = itemgetter(1)
 _OUT_OF_REACH: Final = 1 << 20
 
 
@@ -106,6 +108,17 @@ class RocksEngine:
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
         return _Cursor(self, self._db.iter(options), options)
+
+    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
+        options = ReadOptions()
+        options.set_iterate_upper_bound(max(spans, key=_END)[1])
+        at = self._db.iter(options)
+        for start, end in spans:
+            at.seek(start)
+            key = at.key()
+            if key is None:
+                self._must_be_at_the_end(at)
+            yield (key, at.value()) if key is not None and key < end else None
 
     def _forward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
         """Iterate forwards. The `options` argument keeps the options alive for as long as `at`."""

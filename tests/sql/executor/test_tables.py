@@ -10,7 +10,7 @@ import pytest
 from tests.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.garbage import collect_garbage, read_retired
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import read_index_values
 from txndb.sql.session.session import Session
@@ -191,7 +191,8 @@ def test_failed_backfill_leaves_garbage_that_is_collected() -> None:
         span = (table_prefix(table.id), prefix_end(table_prefix(table.id)))
         before = len(await _entries(db, *span))
         await collect_garbage(db.kv)
-        return failed, before, len(await _entries(db, *span))
+        (retired,) = await read_retired(db.kv, db.kv.snapshot().fix() + 1)
+        return failed, before, before - len(await _entries(db, retired.start, retired.end))
 
     failed, before, after = run_async(run())
     assert failed == "23505"

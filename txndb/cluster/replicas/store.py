@@ -674,6 +674,9 @@ class Store:
             self._owner.spawn(self._install(slot, ready), f"install r{slot.replica.range_id}")
         elif ready.must_persist:
             self._write_hard_state(slot, ready)
+            if self.env.is_volatile:
+                self._finish(slot, ready)  # the records wait for `attest_when_idle`
+                return
             self._to_persist.append((slot, ready))
             if ready.sends_early:
                 self._send(slot, ready)
@@ -718,16 +721,7 @@ class Store:
         if self.recorder is not None:
             self.recorder.on_flush([slot.replica.range_id for slot, _ in batch])
         future = asyncio.ensure_future(self.env.log_io.run(pending.run))
-        if future.done():
-            self._on_flushed(future, pending, batch, waiters)
-            return
-
-        def on_done(done: asyncio.Future[None]) -> None:
-            self._pump_due = True
-            self._on_flushed(done, pending, batch, waiters)
-            self._pump()
-
-        future.add_done_callback(on_done)
+        future.add_done_callback(lambda done: self._on_flushed(done, pending, batch, waiters))
 
     def _on_flushed(
         self,
@@ -746,7 +740,9 @@ class Store:
         self.log.end_flush(pending)
         if self.recorder is not None:
             self.recorder.on_flushed()
+        self._pump_due = True
         self._on_durable(batch, waiters)
+        self._pump()
 
     def _on_durable(self, batch: list[tuple[Slot, Ready]], waiters: list[asyncio.Future[None]]) -> None:
         for slot, ready in batch:
@@ -996,8 +992,11 @@ class Store:
                 self._process_outputs(slot)
 
     def attest_when_idle(self) -> None:
-        """When the queue has emptied, an empty flush attests the last one (P6)."""
-        if not self._flushing and not self._to_persist and self.log.needs_attest():
+        """When the queue has emptied, an empty flush attests the last one (P6). A volatile log is flushed only here,
+        which lets it drop its cache and its segments."""
+        if self._flushing or self._to_persist:
+            return
+        if self.log.has_queued() if self.env.is_volatile else self.log.needs_attest():
             self._start_flush(attest=True)
 
     def leaders(self) -> Iterable[Replica]:

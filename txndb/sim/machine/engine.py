@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Final
 
@@ -116,6 +116,9 @@ class CrashEngine:
 
     def cursor(self, end: bytes) -> Reader:
         return self._engine.cursor(end)
+
+    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
+        return self._engine.first_pairs(spans)
 
     def write(self, batch: WriteBatch) -> None:
         self._check()

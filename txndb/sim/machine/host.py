@@ -194,6 +194,7 @@ class SimEnvironment:
             SimIo(incarnation, log_rng, shared.io, host.power_off),
             SimIo(incarnation, engine_rng, shared.io, host.power_off),
         )
+        self.is_volatile = False
         self.log_io: IoExecutor = self.workers[0]
         self.engine_io: IoExecutor = self.workers[1]
         self.log_disk: Disk = host.disk
