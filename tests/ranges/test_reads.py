@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
 import pytest
@@ -31,6 +31,11 @@ class CountingEngine(MemoryEngine):
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self.looks += 1
         return super().iterate(start, end, reverse=reverse)
+
+    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
+        for pair in super().first_pairs(spans):
+            self.looks += 1
+            yield pair
 
 
 @pytest.fixture
