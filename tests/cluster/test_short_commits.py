@@ -106,19 +106,19 @@ def test_a_busy_key_is_waited_for_with_all_locks_held_and_nothing_prepared(
     world.assert_at_rest()
 
 
-def test_M8_the_client_waits_for_the_prepares_only_and_decisions_are_forgotten_together(
-    world: Cluster,
-) -> None:
-    for keys in ((A, Y), (B, Z)):
-        world.run(world.writing(*keys).commit())
+def test_M8_the_client_waits_for_the_prepares_only_and_commits_share_the_rest(world: Cluster) -> None:
+    transfers = [world.writing(A, Y), world.writing(B, Z)]
+    for committing in [world.start(txn.commit()) for txn in transfers]:
+        world.finish(committing)
     world.assert_at_rest()
-    assert sorted(world.sent) == ["Decide"] * 2 + ["ForgetMany"] + ["Prepare"] * 4 + ["Resolve"] * 2
+    assert world.sent == ["Prepare"] * 4 + ["Settle"] * 2 + ["ForgetMany"]
+    assert world.read() == [b"1"] * 4
 
 
 def test_M8_an_acknowledged_commit_survives_its_gateway_without_a_decision(world: Cluster) -> None:
-    world.held_back = (api.Decide, A)
+    world.held_back = (api.Settle, A)
     at = world.run(world.writing(A, Y).commit())
-    assert "Resolve" not in world.sent
+    assert world.sent == ["Prepare", "Prepare", "Settle"]
     world.restart(2)
     assert world.read() == [b"1", None, b"1", None]
     for moment, value in ((at, b"1"), (at - 1, None)):

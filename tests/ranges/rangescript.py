@@ -17,6 +17,7 @@ it got with each span, and age=N.
     onephase|prepare … [free=K,…] [absent=K,…]      with keys that it locks itself, and that must not exist
     prepare … parallel=1 [listed=K,…] [after=N]     of a parallel commit
     fence NAME K … | recover NAME anchor=K force=1 | forgetmany NAME …
+    settle NAME=AT[,K,K…] …                resolves, or with participants decisions
     bequeath NAME HEIR                     from now on HEIR names the tokens of NAME
     downgrade NAME NUMBER [shared=K,…] [freed=K,…]
     splitat KEY ID
@@ -191,6 +192,8 @@ def format_command(command: RangeCommand) -> str:
             value = value.rstrip(b".").decode()
         elif name == "txn":
             value = value.attempt.rstrip(b".").decode()
+        elif name == "settlements":
+            value = ",".join(one.attempt.rstrip(b".").decode() for one in value)
         elif name == "writes":
             value = ",".join(f"{k.decode()}={'-' if v is None else v.decode()}" for k, v in value)
         elif name in ("participants", "listed", "attempts"):
@@ -224,6 +227,10 @@ def format_response(response: api.Response) -> str:
             return f"outcome {STATUS[response.status]}{at}"
         case api.Declined():
             return "declined: " + ("a key exists" if response.exists else "busy")
+        case api.Settled():
+            return "settled " + (
+                " ".join(one.rstrip(b".").decode() for one in response.attempts) or "nothing"
+            )
         case api.Undecided():
             return "undecided " + ",".join(key.decode() for key in response.keys)
         case api.Resolved():
@@ -393,6 +400,13 @@ class RangeScript:
         origin, holder, target = (make_txn(name, age_of(name)) for name in command.args)
         self.at.leaseholder.on_probe(api.Probe(origin, holder.attempt, target, (target.attempt,)))
         self.at.carry_out()
+
+    def _do_settle(self, command: Command) -> None:
+        steps = []
+        for name in command.options:
+            at, *participants = self._keys(command, name)
+            steps.append(api.Settlement(make_txn(name, 1).attempt, stamp(int(at)), participants))
+        self._send(api.Settle(steps))
 
     def _do_fence(self, command: Command) -> None:
         self._send(api.Fence(self._txn(command)[1].attempt, [key.encode() for key in command.args[1:]]))

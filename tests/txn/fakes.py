@@ -22,7 +22,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.state import UNBOUNDED
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.coordinator import SnapshotReads, Transaction
-from txndb.txn.forgetting import Forgetter
+from txndb.txn.finishing import Finisher
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.upgrades import LostUpgrades
@@ -198,7 +198,7 @@ class FakeGateway:
             cache.insert(each)
         self.sender = Sender(self.holders, cache, self.clock)
         self.lost_upgrades: LostUpgrades = {}
-        self.forgetter = Forgetter(self.sender, self.spawn)
+        self.finisher = Finisher(self.sender, self.spawn)
         self.living: dict[bytes, Attempt] = {}
         self.background: list[asyncio.Task[Any]] = []
         self._counter = 0

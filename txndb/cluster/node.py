@@ -15,7 +15,7 @@ It decides nothing itself: ranges decide in `txndb.ranges`, transactions in `txn
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import suppress
 from typing import Any
 
@@ -79,7 +79,7 @@ from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
-from txndb.txn.forgetting import Forgetter
+from txndb.txn.finishing import Finisher
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.tracing import CALL
@@ -108,7 +108,7 @@ class Node:
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
         self.lost_upgrades: LostUpgrades = {}
-        self.forgetter = Forgetter(self.sender, self.spawn)
+        self.finisher = Finisher(self.sender, self.spawn)
         self.membership = Membership(self)
         self.live_peers: dict[NodeId, None] = {}
         self.introduced: dict[NodeId, None] = {}
@@ -433,19 +433,19 @@ class Node:
         """Ask this node's replica."""
         return self.store.handle(range_id, request, waiter)
 
-    async def call(
+    def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
-    ) -> tuple[api.Response, bool]:
+    ) -> Awaitable[tuple[api.Response, bool]]:
         """Ask another node's replica; refused at once when it is known to be unreachable."""
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
+        answer = self.calls.call(node, range_id, request, deadline_us)
         recorder = self.store.recorder
-        span = recorder and recorder.begin(CALL, range_id, request, (self.node, self.calls.next_number))
-        try:
-            return await self.calls.call(node, range_id, request, deadline_us)
-        finally:
-            if recorder and span:
-                recorder.end(span)
+        if recorder is None:
+            return answer
+        return recorder.during(
+            recorder.begin(CALL, range_id, request, (self.node, self.calls.next_number)), answer
+        )
 
     def ask_descriptors(self) -> None:
         """Ask every connected member for its range descriptors."""

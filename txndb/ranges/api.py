@@ -346,6 +346,20 @@ class ForgetMany(msgspec.Struct, frozen=True, array_like=True, tag=27):
     attempts: list[AttemptId]
 
 
+class Settlement(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One step of a parallel commit at `at`: its decision if it has `participants`, and otherwise a resolve."""
+
+    attempt: AttemptId
+    at: Timestamp
+    participants: list[bytes]
+
+
+class Settle(msgspec.Struct, frozen=True, array_like=True, tag=28):
+    """Take many steps in one log entry. Those that meet anything unusual are left to `Decide` and `Resolve`."""
+
+    settlements: list[Settlement]
+
+
 Request = (
     Get
     | Scan
@@ -374,6 +388,7 @@ Request = (
     | Bequeath
     | Fence
     | ForgetMany
+    | Settle
 )
 
 
@@ -527,6 +542,14 @@ class Fenced(msgspec.Struct, frozen=True, array_like=True, tag=16):
     """Answers `Fence`: one of the keys is not prepared, and never will be."""
 
 
+class Settled(msgspec.Struct, frozen=True, array_like=True, tag=17):
+    """Answers `Settle` with the attempts whose step was taken, and the interval that is resolved (rule R3)."""
+
+    attempts: list[AttemptId]
+    start: bytes
+    end: bytes
+
+
 Response = (
     Values
     | Rows
@@ -544,4 +567,5 @@ Response = (
     | Declined
     | Undecided
     | Fenced
+    | Settled
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp
-from txndb.ranges.api import TxnMeta, Write
+from txndb.ranges.api import Settlement, TxnMeta, Write
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage.engine import Op
 
@@ -222,6 +222,14 @@ class ForgetManyCommand(msgspec.Struct, frozen=True, array_like=True, tag=31, gc
     attempts: list[AttemptId]
 
 
+class SettleCommand(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False):
+    """A `DecideCommand` or a `ResolveCommand` for each of several attempts. Since cluster version 7."""
+
+    term: int
+    generation: int
+    settlements: list[Settlement]
+
+
 Command = (
     OnePhaseCommand
     | PrepareCommand
@@ -243,6 +251,7 @@ Command = (
     | ChecksumCommand
     | FenceCommand
     | ForgetManyCommand
+    | SettleCommand
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -53,6 +53,7 @@ from txndb.ranges.command import (
     PrepareCommand,
     ResolveCommand,
     SetMergeableCommand,
+    SettleCommand,
     SplitCommand,
 )
 from txndb.ranges.deadlocks import PROBE_US_MIN, Deadlocks
@@ -115,11 +116,13 @@ class Leadership(Protocol):
 class Proposal:
     """The command proposed at one log index, and the requests that wait for it."""
 
-    __slots__ = ("attempt", "command", "entry", "handles")
+    __slots__ = ("attempt", "attempts", "command", "entry", "handles")
 
     def __init__(self, command: Command, attempt: AttemptId, entry: LockEntry | None) -> None:
         self.command = command
         self.attempt = attempt
+        self.attempts: tuple[AttemptId, ...] = (attempt,)
+        """All attempts that the command is about."""
         self.entry = entry
         self.handles: list[Handle] = []
 
@@ -195,6 +198,7 @@ class Leaseholder:
             api.Close: self._on_close,
             api.Bequeath: self._on_bequeath,
             api.Fence: self._on_fence,
+            api.Settle: self._on_settle,
             api.ForgetMany: self._on_forget_many,
         }
 
@@ -208,6 +212,7 @@ class Leaseholder:
             ForgetCommand: self._complete_plain,
             ForgetManyCommand: self._complete_plain,
             FenceCommand: self._complete_fence,
+            SettleCommand: self._complete_settle,
             SplitCommand: self._complete_plain,
             IngestCommand: self._complete_ingest,
             FixBoundCommand: self._complete_bound,
@@ -517,12 +522,15 @@ class Leaseholder:
         return api.Wounded(reason, key)
 
     def _end_entry(self, entry: LockEntry) -> None:
-        self._answer_all(
-            [waiter.handle[0] for waiter in self.locks.waiters_of(entry)], api.Wounded("it has ended")
-        )
-        self.locks.release(entry)
-        self._drain_locks()
-        self._wake_finished(entry.attempt)
+        locks = self.locks
+        if entry.waited:
+            for waiter in locks.waiters_of(entry):
+                self._answer(waiter.handle[0], api.Wounded("it has ended"))
+        locks.release(entry)
+        if locks.wounded or locks.granted:
+            self._drain_locks()
+        if self._waits.at_end:
+            self._wake_finished(entry.attempt)
 
     def _wake_finished(self, attempt: AttemptId) -> None:
         """Dispatch the requests that waited for this attempt to end."""
@@ -562,7 +570,7 @@ class Leaseholder:
         lowest, highest = (keys[0], keys[0]) if len(keys) == 1 else (min(keys), max(keys))
         if lowest < descriptor.start or highest >= descriptor.end:
             return api.Moved([descriptor])
-        cut = self._cut()
+        cut = None if self._split is None else self._cut()
         return api.Moved([]) if cut is not None and highest >= cut else None
 
     def _moved_span(self, start: bytes, end: bytes) -> api.Moved | None:
@@ -798,7 +806,7 @@ class Leaseholder:
                 self._after_commit_wait(record.at, None, [handle], answer)  # the answer makes it visible (T3)
                 return False
             return answer
-        return not self._joins(attempt, handle)
+        return attempt not in self._by_attempt or not self._joins(attempt, handle)
 
     def _joins(self, attempt: AttemptId, handle: Handle) -> bool:
         """If an outcome of the attempt is in flight, add this request to its recipients and return True."""
@@ -836,8 +844,9 @@ class Leaseholder:
 
     def _covered(self, entry: LockEntry, locks: list[api.Span], written: list[bytes]) -> bool:
         """Whether the entry covers every span read, and holds every key to be written exclusively (R3, K2)."""
+        points = entry.points
         for start, end in locks:
-            if not entry.covers(start, end):
+            if not (end is None and start in points) and not entry.covers(start, end):
                 return False
         return entry.holds_all_exclusive(written)
 
@@ -846,8 +855,10 @@ class Leaseholder:
     ) -> tuple[LockEntry, Timestamp] | api.Response | None:
         """Run the checks that 1PC and prepare share (R3, C2, K1, pending split, T2). Returns the entry and its
         bound."""
-        keys = [key for key, _ in request.writes] + [start for start, _ in request.locks]
-        moved = self._moved(keys) or self._moved_locks(request.locks)
+        written = list(map(_key_of, request.writes))
+        moved = self._moved([*written, *map(_key_of, request.locks)])
+        if moved is None and request.locks:
+            moved = self._moved_locks(request.locks)
         if moved is not None:
             return moved
         if request.unlocked and not request.token:
@@ -876,10 +887,9 @@ class Leaseholder:
             return (
                 commit_locks.BUSY
             )  # two ranges were merged, and the first part's bound does not hold for this one
-        locked = keys[: len(request.writes)]
         if request.unlocked:
-            locked = list(filterfalse(set(request.unlocked).__contains__, locked))
-        if not self._covered(entry, request.locks, locked):
+            written = list(filterfalse(set(request.unlocked).__contains__, written))
+        if (written or request.locks) and not self._covered(entry, request.locks, written):
             return api.Wounded("its locks do not cover what it commits", request.anchor)
         if self._split is not None and self._cut() is not None:
             self._waits.for_split(handle, request)
@@ -922,11 +932,11 @@ class Leaseholder:
         known = self._known_outcome(request.txn.attempt, request.anchor, handle)
         if known is not True:
             return known or None
-        moved = self._moved([key for key, _ in request.writes])
-        if moved is not None:
-            return moved  # a record from before a split holds only its half (R3)
         prepared = self.state.prepares.get(request.txn.attempt)
         if prepared is not None and not prepared.missing(request.writes):
+            moved = self._moved([key for key, _ in request.writes])
+            if moved is not None:
+                return moved  # a record from before a split holds only its half (R3)
             return api.Prepared(prepared.bound)
         checked = self._commit_checks(request, request.candidate, PrepareCommand, handle)
         if not isinstance(checked, tuple):
@@ -1117,6 +1127,28 @@ class Leaseholder:
             entry.decided = request.at
         command = ResolveCommand(self.term, descriptor.generation, attempt, request.at)
         self._propose(command, attempt, entry, handle)
+        return None
+
+    def _on_settle(self, request: api.Settle, handle: Handle) -> api.Response | None:
+        """Propose the steps of those attempts that are prepared here in one part, and have nothing else in flight."""
+        if self._split is not None:
+            self._waits.for_split(handle, request)
+            return None
+        here, latest = self.state.descriptor, self.clock.latest()
+        plain: dict[AttemptId, api.Settlement] = {}
+        for one in request.settlements:
+            prepared = self.state.prepares.get(one.attempt)
+            if prepared is not None and len(prepared.parts) == 1 and one.attempt not in self._by_attempt:
+                if not one.participants or (
+                    here.start <= prepared.anchor < here.end and one.at <= latest
+                ):  # T2
+                    plain[one.attempt] = one
+        if not plain:
+            return api.Settled([], b"", b"")
+        command = SettleCommand(self.term, here.generation, list(plain.values()))
+        proposal = self._propose(command, next(iter(plain)), None, handle)
+        proposal.attempts = tuple(plain)
+        self._by_attempt.update(dict.fromkeys(plain, proposal))
         return None
 
     def _on_recover(self, request: api.Recover, handle: Handle) -> api.Response | None:
@@ -1343,8 +1375,9 @@ class Leaseholder:
         proposal = self._proposals.pop(effect.index, None)
         if proposal is None:
             return
-        if self._by_attempt.get(proposal.attempt) is proposal:
-            del self._by_attempt[proposal.attempt]
+        for attempt in proposal.attempts:
+            if self._by_attempt.get(attempt) is proposal:
+                del self._by_attempt[attempt]
         if effect.term != self.term or effect.verdict is Verdict.OTHER_TERM:
             raise InternalError("a proposal of this term was replaced while the leader still leads")
         if proposal is self._merging:
@@ -1356,7 +1389,8 @@ class Leaseholder:
         if proposal is self._split:
             self._split = None
             self._redispatch(self._waits.take_for_split())
-        self._wake_finished(proposal.attempt)
+        for attempt in proposal.attempts if self._waits.at_end else ():
+            self._wake_finished(attempt)
 
     def _on_rejected(self, proposal: Proposal) -> None:
         """Handle a proposal that was not applied because the descriptor changed (R5)."""
@@ -1452,6 +1486,20 @@ class Leaseholder:
             entry.state = EntryState.COMMITTING
             entry.bound = at or entry.bound or Timestamp(1)
         self._after_commit_wait(at, entry, proposal.handles, api.Resolved(descriptor.start, descriptor.end))
+
+    def _complete_settle(self, proposal: Proposal, effect: Effect) -> None:
+        """Free each attempt's locks after its commit wait, and answer after the last (T3)."""
+        settled = [(self.locks.entries.get(one.attempt), one.at) for one in effect.settled]
+        for entry, at in settled:  # all of them first: ending one dispatches requests that may meet another
+            if entry is not None:
+                entry.state, entry.bound = EntryState.COMMITTING, at
+        here = self.state.descriptor
+        answer = api.Settled([one.attempt for one in effect.settled], here.start, here.end)
+        last = Timestamp(0)
+        for entry, at in settled:
+            self._after_commit_wait(at, entry, [], answer)
+            last = max(last, at)
+        self._after_commit_wait(last, None, proposal.handles, answer)
 
     def _complete_merge(self, proposal: Proposal, effect: Effect) -> None:
         self.read_ts = max(

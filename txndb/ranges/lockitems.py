@@ -47,6 +47,17 @@ def group_with_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
     return groups
 
 
+def without_ties(keys: Iterable[bytes]) -> list[bytes]:
+    """Return the first key of each group that `group_with_ties` makes."""
+    rows: list[bytes] = []
+    tie = None
+    for key in keys:
+        if key != tie:
+            rows.append(key)
+            tie = key + b"\0"
+    return rows
+
+
 def items_of_keys(keys: Sequence[bytes], mode: int) -> list[Item]:
     """Return the lock items for these keys: one span if they are consecutive, as those of a bulk load are, because half
     a million points take a second to release. Each key may be followed by its tie, as in a bulk DELETE."""

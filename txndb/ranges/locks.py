@@ -26,6 +26,7 @@ and `granted`.
 from __future__ import annotations
 
 import enum
+import struct
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
@@ -52,6 +53,7 @@ POINTS_MAX = 16_384
 object, and a million of them stall the node during Python's garbage collection."""
 
 Age = tuple[int, bytes]
+_pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
 
 
@@ -212,9 +214,7 @@ class LockTable:
 
     def _new_token(self) -> Token:
         self._counter += 1
-        return Token(
-            self.range_id.to_bytes(8, "big") + self.term.to_bytes(8, "big") + self._counter.to_bytes(8, "big")
-        )
+        return Token(_pack_token(self.range_id, self.term, self._counter))
 
     def open(self, txn: TxnMeta, token: bytes) -> LockEntry | None:
         """Return the entry that a request names, creating it for a first request. None means wounded (K1)."""

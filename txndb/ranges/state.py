@@ -19,6 +19,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from operator import itemgetter
 
 import msgspec
 from msgspec.structs import replace
@@ -28,7 +29,7 @@ from txndb.errors import InternalError
 from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import KIND_CONFIG, Config, Entry
 from txndb.ranges import keys
-from txndb.ranges.api import ABORTED, COMMITTED, TxnMeta, Write
+from txndb.ranges.api import ABORTED, COMMITTED, Settlement, TxnMeta, Write
 from txndb.ranges.command import (
     AbortCommand,
     ChecksumCommand,
@@ -49,6 +50,7 @@ from txndb.ranges.command import (
     PrepareCommand,
     ResolveCommand,
     SetMergeableCommand,
+    SettleCommand,
     SplitCommand,
     ThawCommand,
     decode_command,
@@ -71,6 +73,8 @@ class OutcomeRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at: Timestamp
     participants: list[bytes]
 
+
+_key_of = itemgetter(0)
 
 WRITTEN_APART_MAX = 64
 """A write of more keys than this invalidates the caches for the whole span around them, not key by key."""
@@ -115,7 +119,7 @@ class PreparedAttempt:
     @property
     def writes(self) -> list[Write]:
         """All writes, by key."""
-        return sorted((w for part in self.parts.values() for w in part), key=_key_of)
+        return sorted(chain.from_iterable(self.parts.values()), key=_key_of)
 
     def missing(self, writes: list[Write]) -> list[Write]:
         """Return the `writes` (sorted, as every part is) that are not prepared yet. After a split, parts are cut at
@@ -147,6 +151,8 @@ class PreparedAttempt:
 
     def lowest_part(self) -> int:
         """The part that holds `first_key`."""
+        if len(self.parts) == 1:
+            return next(iter(self.parts))
         return min(self.parts, key=lambda number: self.parts[number][0][0])
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
@@ -154,10 +160,6 @@ class PreparedAttempt:
         if self.listed:
             return ListingPrepareRecord(self.txn, self.bound, self.anchor, list(writes), self.listed)
         return PrepareRecord(self.txn, self.bound, self.anchor, list(writes))
-
-
-def _key_of(write: Write) -> bytes:
-    return write[0]
 
 
 class DecisionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -233,6 +235,8 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
     """For a merge: the highest timestamp at which the right range was read."""
     pairs: Iterator[tuple[bytes, bytes]] | None = None
     """For a checksum: the state at this entry."""
+    settled: Sequence[Settlement] = ()
+    """The settlements that have made all of their attempt's writes here visible."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -288,6 +292,7 @@ class RangeState:
             ForgetCommand: self._on_forget,
             ForgetManyCommand: self._on_forget_many,
             FenceCommand: self._on_fence,
+            SettleCommand: self._on_settle,
             SplitCommand: self._on_split,
             GcCommand: self._on_gc,
             OutcomeGcCommand: self._on_outcome_gc,
@@ -401,7 +406,7 @@ class RangeState:
 
     def _write_versions(self, batch: WriteBatch, writes: Sequence[Write], at: Timestamp) -> None:
         if writes:
-            keys = [key for key, _ in writes]
+            keys = list(map(_key_of, writes))
             self._invalidate_caches(min(keys), max(keys), keys if len(keys) <= WRITTEN_APART_MAX else None)
             mvcc.write_all(batch, writes, at)
         if at > self.max_applied_ts:
@@ -413,8 +418,9 @@ class RangeState:
         if lowest < self.descriptor.start or highest >= self.descriptor.end:
             raise InternalError(f"range {self.range_id}: a write beyond its borders")
         if written is not None:
-            for key in written:
+            for key in written if self.dead.spans else ():
                 self.dead.on_write(key)
+            for key in written if self.pages.starts else ():
                 self.pages.on_write(key)
         else:
             self.dead.on_writes(lowest, highest)
@@ -595,6 +601,21 @@ class RangeState:
             del self.prepares[command.attempt]
             self._drop_bound(batch, command.attempt, prepared)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=resume, part=writes)
+
+    def _on_settle(self, batch: WriteBatch, entry: Entry, command: SettleCommand) -> Effect:
+        settled = []
+        for one in command.settlements:
+            prepared = self.prepares.get(one.attempt)
+            if prepared is None:
+                continue
+            if one.participants:
+                decide = DecideCommand(0, 0, one.attempt, one.at, prepared.anchor, one.participants)
+                self._on_decide(batch, entry, decide)
+            else:
+                self._on_resolve(batch, entry, ResolveCommand(0, 0, one.attempt, one.at))
+            if one.attempt not in self.prepares:
+                settled.append(one)
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED, settled=settled)
 
     def _on_forget(self, batch: WriteBatch, entry: Entry, command: ForgetCommand) -> Effect:
         existing = self.outcome(command.attempt, command.anchor)

@@ -2,7 +2,7 @@
 
 Corbett et al., "Spanner" (OSDI 2012), §4.2.1, and Taft et al., "CockroachDB" (SIGMOD 2020), §3.1.1 for parallel
 commits; rules K2, M1–M5, M7, M8, R5, T5 and D1. After the outcome is known the client is answered; participants resolve
-in the background (`txndb.txn.recovery`).
+in the background (`txndb.txn.finishing`).
 
 A small commit is first tried *at once*: its 1PC or its prepares take the missing locks where they are free. If one is
 declined, the attempt is recorded as ABORTED, so that no late copy can commit it. The transaction then goes on as a new
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from functools import partial
 from operator import itemgetter
 
 from txndb.errors import KeyExistsError, OutcomeUnknownError, TxndbError, UnavailableError
@@ -31,6 +32,7 @@ from txndb.limits import (
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn import recovery
+from txndb.txn.finishing import Unfinished
 from txndb.txn.gateway import Attempt, Gateway, must_be_bounded
 from txndb.txn.recovery import gather
 from txndb.txn.routing import Transmissions, raise_refusal, raise_refused
@@ -100,7 +102,9 @@ class Commit:
         txn = self._txn
         try:
             must_be_bounded(self._gateway)
-            keys = self._keys = await txn.written()
+            keys = self._keys = (
+                sorted(self._writes) if len(self._writes) <= SMALL_KEYS_MAX else await txn.written()
+            )
             if keys:  # the anchor's locks are freed first, one round before the others
                 self._anchor = txn.contended if txn.contended in self._writes else keys[0]
             small = 0 < len(keys) <= SMALL_KEYS_MAX and self._fit_one_entry(keys)
@@ -180,14 +184,27 @@ class Commit:
         txn.over = True
         if outcome.status == api.COMMITTED:
             self._gateway.clock.observe(outcome.at)
-            if self._prepared or self._parallel:
+            if self._undecided:
+                done, alone = partial(self._gateway.unregister, txn), partial(self._finish, outcome)
+                self._gateway.finisher.finish(
+                    Unfinished(
+                        txn.attempt,
+                        self._anchor,
+                        outcome.at,
+                        self._prepared,
+                        bool(txn.contended),
+                        done,
+                        alone,
+                    )
+                )
+            elif self._prepared or self._parallel:
                 txn.finishing = self._gateway.spawn(self._finish(outcome), "resolve")
             else:
                 self._gateway.unregister(txn)
             return outcome.at
         self._gateway.unregister(txn)
         if outcome.status == api.ABORTED:
-            if self._prepared:
+            if self._prepared or self._parallel:
                 txn.finishing = self._gateway.spawn(self._abort(), "abort")
             error = txn.dead("it was aborted while its commit was under way")
             if self._cancelled:  # a retry error would make the cancelled caller retry
@@ -244,10 +261,11 @@ class Commit:
 
     async def _decided(self, request: api.OnePhase | api.Decide, *, one_phase: bool) -> api.Outcome | None:
         """Send the 1PC or the decision until there is an outcome (M7). A cancellation no longer cuts this short."""
-        sending = self._sending = Transmissions()
+        sending = self._sending
+        sending.ambiguous = False  # of earlier requests, none could commit the attempt
         while True:
             try:
-                response = await self._sender.send(self._anchor, request, self._deadline_us, sending)
+                response = await self._sender.send(self._anchor, request, self._sender.deadline_us(), sending)
             except (UnavailableError, asyncio.CancelledError) as error:
                 self._cancelled = isinstance(error, asyncio.CancelledError)
                 return await self._ask_uncancellable()
@@ -359,7 +377,8 @@ class Commit:
         candidate = self._candidate()
         staged = False if small else None
         while todo:
-            groups = await self._txn.by_range(todo, self._deadline_us)
+            cached = self._sender.group(todo) if todo is self._keys else None
+            groups = cached or await self._txn.by_range(todo, self._deadline_us)
             if staged is None:
                 many = not all(self._fit_one_entry(keys) for _, keys in groups)
                 staged = many and self._gateway.version_in_use >= Since.STAGED_COMMITS
@@ -530,7 +549,7 @@ class Commit:
             )
         else:
             await recovery.resolve(sender, attempt, outcome.at, self._asked, done, deadline_us)
-            self._gateway.forgetter.add(attempt, self._anchor)
+            self._gateway.finisher.forget(attempt, self._anchor)
 
     async def _record(self, at: Timestamp, deadline_us: int) -> api.Outcome:
         """Record a parallel commit at its anchor. No participant may resolve earlier: recovery would take the missing

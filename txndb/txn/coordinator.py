@@ -21,9 +21,9 @@ from __future__ import annotations
 import asyncio
 import sys
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import chain, filterfalse
+from itertools import chain, filterfalse, repeat
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -40,7 +40,7 @@ from txndb.ids import Timestamp, Token, make_attempt_id
 from txndb.limits import CHECKED_LOCKS_MAX, DEADLOCK_TIMEOUT_US, GET_KEYS_MAX, LOCKED_SPANS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, group_with_ties, tie_of
+from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, group_with_ties, tie_of, without_ties
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn import optimistic_scan
@@ -72,9 +72,8 @@ Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.
 class Reads:
     """The base of snapshots and transactions, which groups keys and spans by range."""
 
-    def __init__(self, gateway: Gateway) -> None:
-        self._gateway = gateway
-        self._sender = gateway.sender
+    _gateway: Gateway
+    _sender: Sender
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Whether a program that reduces rows may run over this span."""
@@ -96,6 +95,8 @@ class Reads:
         self, keys: Sequence[bytes], deadline_us: int
     ) -> Sequence[tuple[RangeDescriptor, Sequence[bytes]]]:
         """Group keys by the range that holds them, in order of first appearance."""
+        if 0 < len(keys) <= CHECKED_LOCKS_MAX and (sole := self._sender.sole_range(keys)) is not None:
+            return [(sole, keys)]
         groups: dict[int, tuple[RangeDescriptor, list[bytes]]] = {}
         for first in range(0, len(keys), CHECKED_LOCKS_MAX):
             if first:
@@ -116,7 +117,7 @@ class SnapshotReads(Reads):
     """A read-only transaction at one timestamp."""
 
     def __init__(self, gateway: Gateway, at: Timestamp | None, read: Read | None = None) -> None:
-        super().__init__(gateway)
+        self._gateway, self._sender = gateway, gateway.sender
         self._read: Read = read or self._sender.send
         self._at = at
 
@@ -138,7 +139,7 @@ class SnapshotReads(Reads):
         """Values at `keys`, as of the snapshot's timestamp."""
         at = self.fix()
         deadline_us = self._sender.deadline_us()
-        if len(keys) == 1:
+        if len(keys) == 1 or (keys and self._sender.sole_range(keys)):
             return await self._get_from(list(keys), at, deadline_us)
         groups = await self.by_range(sorted(keys), deadline_us)
         if len(groups) == 1:
@@ -292,15 +293,35 @@ def _with_ties(keys: Sequence[bytes]) -> list[bytes]:
 class Transaction(Reads, Upgrading):
     """One attempt of a read-write transaction (`txndb.txn.api.Txn`)."""
 
+    # What most attempts never change has its initial value here, which makes an attempt cheaper to begin.
+    contended = b""
+    newest = Timestamp(0)
+    """The newest version read or overwritten (T5)."""
+    newest_locked = Timestamp(0)
+    not_before = Timestamp(0)
+    sealed = over = no_wound = False
+    finishing: asyncio.Task[Any] | None = None
+    grace_us = DEADLOCK_TIMEOUT_US
+    asking = 0
+    asked_key = b""
+    _write_bytes = _requests = 0
+    _undo: list[tuple[bytes, bytes | None, bool]] | None = None
+    """The buffer's previous content for each write, from the first savepoint on."""
+    _order: KeyOrder | None = None
+    """The keys of `writes`, and some that a savepoint took back. It is made when there are many, or for a scan."""
+    _validity: Validity | None = None
+    _wound = ""
+    _wound_key = _winner = b""
+    _wait_policy = api.BLOCK
+
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
-        super().__init__(gateway)
-        clock = gateway.clock
-        start = clock.now()
-        attempt = make_attempt_id(start, gateway.node, gateway.incarnation, gateway.next_counter())
-        self._age = age if age is not None else (start, bytes(attempt))
+        self._gateway, self._sender = gateway, gateway.sender
+        start = self._start = gateway.clock.now()
+        attempt = self.attempt = make_attempt_id(
+            start, gateway.node, gateway.incarnation, gateway.next_counter()
+        )
+        self._age = age if age is not None else (start, attempt)
         self.meta = api.TxnMeta(attempt, self._age[0], self._age[1], gateway.node, gateway.incarnation)
-        self.attempt = attempt
-        self._start = start
         self._tokens: dict[int, tuple[int, Token]] = {}
         """By range id: (generation, token) as last found; the truth is in `spans` (K1)."""
         self.spans: list[tuple[bytes, bytes | None, Token]] = []
@@ -309,38 +330,15 @@ class Transaction(Reads, Upgrading):
         learns."""
         self._exclusive: Locks = {}
         """The keys known to be locked EXCLUSIVE. Not a set, which Python's garbage collector would scan."""
+        self._shared: Locks = {}
+        """The keys and spans that a READ COMMITTED transaction has locked SHARED."""
         self.writes: dict[bytes, bytes | None] = {}
         self.absent: list[bytes] = []
         """The keys that must have no stored value at the commit."""
-        self.contended = b""
-        self._write_bytes = 0
-        self._undo: list[tuple[bytes, bytes | None, bool]] | None = None
-        """The buffer's previous content for each write, from the first savepoint on."""
-        self._order = KeyOrder()
-        """The keys of `writes`, and some that a savepoint took back."""
-        self.newest = Timestamp(0)
-        """The newest version read or overwritten (T5)."""
-        self.not_before = Timestamp(0)
-        self._validity: Validity | None = None
-        self._wound: str = ""
-        self._wound_key = b""
-        self._winner = b""
-        self.sealed = False
-        self.over = False
-        self.finishing: asyncio.Task[Any] | None = None
+        self.passed: list[optimistic_scan.OptimisticPage] = []
         self.lock_wait_us = gateway.limits.lock_wait_us
         """How long a request waits for its locks; 0: no limit."""
-        self.no_wound = False
-        self.grace_us = DEADLOCK_TIMEOUT_US
-        self.asking = 0
-        self.asked_key = b""
-        self.newest_locked = Timestamp(0)
-        self.passed: list[optimistic_scan.OptimisticPage] = []
         self._is_replay = age is not None
-        self._requests = 0
-        self._shared: Locks = {}
-        """The keys and spans that a READ COMMITTED transaction has locked SHARED."""
-        self._wait_policy = api.BLOCK
         if age is not None and age[1] in gateway.lost_upgrades:
             self._foreseen = gateway.lost_upgrades.pop(age[1])
         gateway.register(self)
@@ -357,15 +355,12 @@ class Transaction(Reads, Upgrading):
         """(first start timestamp, id), unchanged across retries (K3)."""
         return self._age
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Buffer a write."""
-        self._buffer(key, value)
-
     def delete(self, key: bytes) -> None:
         """Buffer a deletion."""
-        self._buffer(key, None)
+        self.put(key, None)
 
-    def _buffer(self, key: bytes, value: bytes | None) -> None:
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Buffer a write."""
         self._write_bytes += len(key) + (len(value) if value is not None else 0)
         bytes_max = self._gateway.limits.transaction_bytes
         if self._write_bytes > bytes_max:
@@ -375,9 +370,19 @@ class Transaction(Reads, Upgrading):
             )
         if self._undo is not None:
             self._undo.append((key, self.writes.get(key), key in self.writes))
-        if key not in self.writes:
-            self._order.add(key)
+        if self._order is not None:
+            if key not in self.writes:
+                self._order.add(key)
+        elif len(self.writes) >= GET_KEYS_MAX:
+            self._ordered().add(key)
         self.writes[key] = value
+
+    def _ordered(self) -> KeyOrder:
+        if self._order is None:
+            self._order = KeyOrder()
+            for key in self.writes:
+                self._order.add(key)
+        return self._order
 
     async def written(self) -> Sequence[bytes]:
         """Return the written keys, ascending. This yields to other tasks while it sorts."""
@@ -385,7 +390,7 @@ class Transaction(Reads, Upgrading):
         if len(writes) < RUN_KEYS:
             return sorted(writes)
         keys: list[bytes] = []
-        for piece in self._order.pieces():
+        for piece in self._ordered().pieces():
             if keys:
                 await asyncio.sleep(0)
             keys += [key for key in piece if key in writes]
@@ -503,9 +508,10 @@ class Transaction(Reads, Upgrading):
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         """Newest values at `keys`, locked; own writes are seen."""
-        self._check_not_wounded()
+        if self._wound:
+            raise self.dead(self._wound)
         writes = self.writes
-        wanted = [key for key in keys if key not in writes] if writes else list(keys)
+        wanted = list(filterfalse(writes.__contains__, keys))
         values: dict[bytes, bytes | None] = {}
         if lock < Lock.EXCLUSIVE:
             self.note_read(wanted)
@@ -515,10 +521,10 @@ class Transaction(Reads, Upgrading):
             foreseen = self._foreseen and lock < Lock.EXCLUSIVE and not self._foreseen.isdisjoint(wanted)
             await self._lock_points(wanted, Lock.EXCLUSIVE if foreseen else lock, values)
         if not writes:
-            return [values[key] for key in keys]
+            return list(map(values.__getitem__, keys))
         if lock is Lock.UPDATE:
             await self.lock([tie_of(key) for key in keys if key in writes])
-        return [writes[key] if key in writes else values[key] for key in keys]
+        return list(map(writes.get, keys, map(values.get, keys)))
 
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE without reading them."""
@@ -653,36 +659,46 @@ class Transaction(Reads, Upgrading):
         skipped = response.skipped
         if policy == api.BLOCK:
             skipped = tuple(key for key, value in zip(keys, response.values, strict=True) if value is None)
-        held = [key for key in keys if key not in skipped]
-        self._remember(descriptor, response.token, [(key, None) for key, *_ in group_with_ties(held)])
+        held = list(filterfalse(set(skipped).__contains__, keys)) if skipped else keys
+        self._remember(descriptor, response.token, zip(without_ties(held), repeat(None)))
+        if response.waited and held:
+            self.contended = held[0]
         if not held:  # the leaseholder has opened an entry for it all the same
             self._unanswered[keys[0]] = None
         self._note(held, mode)
         self._found(response.newest)
         return api.Values(response.token, response.values, response.newest, skipped)
 
-    async def _lock_points(
+    def _lock_points(
         self, keys: list[bytes], lock: Lock, values: dict[bytes, bytes | None] | None
-    ) -> None:
+    ) -> Awaitable[None]:
         """Lock keys page by page: one request for a whole bulk load would delay its leaseholder's heartbeats."""
-        deadline_us = self._sender.deadline_us()
         wanted = list(dict.fromkeys(keys))
         if lock is Lock.UPDATE:
             wanted = _with_ties(wanted)
-        for first in range(0, len(wanted), GET_KEYS_MAX):
+        locking = self._lock_page if len(wanted) <= GET_KEYS_MAX else self._lock_pages
+        return locking(wanted, lock, values, self._sender.deadline_us())
+
+    async def _lock_pages(
+        self, todo: list[bytes], lock: Lock, values: dict[bytes, bytes | None] | None, deadline_us: int
+    ) -> None:
+        for first in range(0, len(todo), GET_KEYS_MAX):
             if first:
                 await asyncio.sleep(0)
-            await self._lock_page(wanted[first : first + GET_KEYS_MAX], lock, values, deadline_us)
+            await self._lock_page(todo[first : first + GET_KEYS_MAX], lock, values, deadline_us)
 
     async def _lock_page(
         self, todo: list[bytes], lock: Lock, values: dict[bytes, bytes | None] | None, deadline_us: int
     ) -> None:
-        mode = _mode(lock)
+        mode = EXCLUSIVE if lock >= Lock.EXCLUSIVE else SHARED
         while todo:
-            groups = [(d, list(keys)) for d, keys in await self.by_range(todo, deadline_us)]
+            if (sole := self._sender.sole_range(todo)) is not None:
+                groups = [(sole, todo)]
+            else:
+                groups = [(d, list(keys)) for d, keys in await self.by_range(todo, deadline_us)]
             todo = []
             for descriptor, part in groups:
-                rows = [key for key, *_ in group_with_ties(part)] if lock is Lock.UPDATE else part
+                rows = without_ties(part) if lock is Lock.UPDATE else part
                 briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.BLOCK
                 waits = BATCH_WAIT_US if briefly else self.lock_wait_us, self.no_wound, self._wait_policy
                 request = api.Get(
@@ -710,7 +726,7 @@ class Transaction(Reads, Upgrading):
                     raise self.lost(response)
                 # Keys that are only written are checked at prepare, so two of them suffice to locate the locks.
                 held = rows if values is not None else {part[0]: None, part[-1]: None}
-                self._remember(descriptor, response.token, [(key, None) for key in held])
+                self._remember(descriptor, response.token, zip(held, repeat(None)))
                 self._note(part, mode)
                 if response.waited:
                     self.contended = part[0]
@@ -728,8 +744,7 @@ class Transaction(Reads, Upgrading):
     def _found(self, version: Timestamp) -> None:
         """Record the newest version among some keys that were locked."""
         if version > self.newest_locked:
-            self.newest_locked = version
-            self.follow(version)
+            self.newest_locked, self.newest = version, max(version, self.newest)
 
     async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in a span with `ingest`. Members of version 2 want all of it locked."""
@@ -932,7 +947,7 @@ class Transaction(Reads, Upgrading):
     def buffered(self, low: bytes, high: bytes) -> list[bytes]:
         """The buffered keys in [low, high), ascending."""
         writes = self.writes
-        return [key for key in self._order.between(low, high) if key in writes] if writes else []
+        return [key for key in self._ordered().between(low, high) if key in writes] if writes else []
 
     def overlaid(
         self, rows: list[KeyValue], covered: tuple[bytes, bytes], reverse: bool, program: bytes
@@ -964,7 +979,7 @@ class Transaction(Reads, Upgrading):
                 return held
         return Token(b"")
 
-    def _remember(self, descriptor: RangeDescriptor, token: bytes, spans: Sequence[api.Span]) -> None:
+    def _remember(self, descriptor: RangeDescriptor, token: bytes, spans: Iterable[api.Span]) -> None:
         held = self.token_for(descriptor)
         if held and held != token:  # two entries of one attempt (K1)
             raise self.dead("its locks in one range were lost")

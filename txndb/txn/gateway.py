@@ -13,7 +13,7 @@ from txndb.limits import NodeLimits
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import ProgramCompiler
-from txndb.txn.forgetting import Forgetter
+from txndb.txn.finishing import Finisher
 from txndb.txn.optimistic_scan import OptimisticPage
 from txndb.txn.routing import Sender
 from txndb.txn.upgrades import LostUpgrades
@@ -113,7 +113,7 @@ class Gateway(Protocol):
     incarnation: int
     clock: Clock
     sender: Sender
-    forgetter: Forgetter
+    finisher: Finisher
     lost_upgrades: LostUpgrades
     compile_program: ProgramCompiler
     limits: NodeLimits

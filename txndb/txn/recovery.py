@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Coroutine
+from itertools import chain
 from typing import Any
 
 from txndb.errors import UnavailableError
@@ -34,7 +35,7 @@ async def gather(work: list[Coroutine[Any, Any, Any]]) -> list[Any]:
 
 def flatten(spans: list[SpanPair]) -> list[bytes]:
     """Encode the participants as a decision record holds them."""
-    return [key for pair in spans for key in pair]
+    return list(chain.from_iterable(spans))
 
 
 def unflatten(participants: list[bytes]) -> list[SpanPair]:

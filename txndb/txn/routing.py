@@ -15,10 +15,11 @@ Every wait has a deadline: `deadline_us`, by the monotonic clock.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left, bisect_right
+from collections.abc import Awaitable, Sequence
 from typing import Protocol
 
 import msgspec
-from sortedcontainers import SortedDict
 
 from txndb.clock import Clock
 from txndb.encoding.keys import KEY_MIN, META, META_END
@@ -68,19 +69,17 @@ class RangeCache:
     """The cached range descriptors, by end key."""
 
     def __init__(self) -> None:
-        self._routes: SortedDict = SortedDict()
+        self._routes: list[Route] = []
+        self._ends: list[bytes] = []
+        """The end keys of `_routes`, ascending."""
         self._by_id: dict[RangeId, RangeDescriptor] = {}
-        self._last: Route | None = None
-        """The route that was found last. A request usually looks its range up twice."""
 
     def find(self, key: bytes) -> Route | None:
         """The cached range that contains `key`."""
-        route = self._last
-        if route is None or not route.descriptor.start <= key < route.descriptor.end:
-            position = self._routes.bisect_right(key)
-            if position == len(self._routes):
-                return None
-            route = self._last = self._routes.peekitem(position)[1]
+        position = bisect_right(self._ends, key)
+        if position == len(self._ends):
+            return None
+        route = self._routes[position]
         return route if route.descriptor.start <= key else None
 
     def insert(self, descriptor: RangeDescriptor, leader: ReplicaId = ReplicaId(0)) -> None:
@@ -96,11 +95,13 @@ class RangeCache:
         for other in overlapping:
             if other.descriptor.range_id == descriptor.range_id and not leader:
                 leader = other.leader
-            del self._routes[other.descriptor.end]
             self._by_id.pop(other.descriptor.range_id, None)
-        self._by_id[descriptor.range_id], self._last = descriptor, None
+        self._by_id[descriptor.range_id] = descriptor
         known = leader in descriptor.config.electorate
-        self._routes[descriptor.end] = Route(descriptor, leader if known else descriptor.replicas[0])
+        first = bisect_right(self._ends, descriptor.start)
+        replaced = slice(first, first + len(overlapping))
+        self._routes[replaced] = [Route(descriptor, leader if known else descriptor.replicas[0])]
+        self._ends[replaced] = [descriptor.end]
 
     def of_range(self, range_id: RangeId) -> RangeDescriptor | None:
         """The cached range of this id."""
@@ -108,13 +109,13 @@ class RangeCache:
 
     def start_before(self, key: bytes) -> bytes:
         """The start of the last cached range that ends at or below `key`; without one, the first of all keys."""
-        position = self._routes.bisect_right(key)
-        return bytes(self._routes.peekitem(position - 1)[1].descriptor.start) if position else KEY_MIN
+        position = bisect_right(self._ends, key)
+        return self._routes[position - 1].descriptor.start if position else KEY_MIN
 
     def _overlapping(self, descriptor: RangeDescriptor) -> list[Route]:
         found: list[Route] = []
-        for position in range(self._routes.bisect_right(descriptor.start), len(self._routes)):
-            route: Route = self._routes.peekitem(position)[1]
+        for position in range(bisect_right(self._ends, descriptor.start), len(self._routes)):
+            route = self._routes[position]
             if route.descriptor.start >= descriptor.end:
                 break
             found.append(route)
@@ -122,7 +123,7 @@ class RangeCache:
 
     def descriptors(self) -> list[RangeDescriptor]:
         """All cached descriptors, in key order."""
-        return [route.descriptor for route in self._routes.values()]
+        return [route.descriptor for route in self._routes]
 
 
 class KvClient(Protocol):
@@ -135,9 +136,9 @@ class KvClient(Protocol):
     ) -> api.Response | None:
         """Ask this node's replica; None: the answer goes to `waiter`."""
 
-    async def call(
+    def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
-    ) -> tuple[api.Response, bool]:
+    ) -> Awaitable[tuple[api.Response, bool]]:
         """Ask another node; (answer, whether it had to be sent more than once). Raises `UnavailableError`."""
 
     def ask_descriptors(self) -> None:
@@ -201,6 +202,23 @@ class Sender:
         """The descriptor of the range that holds `key`, if the cache knows one."""
         found = self.cache.find(key)
         return None if found is None else found.descriptor
+
+    def sole_range(self, keys: Sequence[bytes]) -> RangeDescriptor | None:
+        """The descriptor of a cached range that holds all of these keys, if there is one."""
+        found = self.cache.find(min(keys))
+        return found.descriptor if found is not None and max(keys) < found.descriptor.end else None
+
+    def group(self, keys: Sequence[bytes]) -> list[tuple[RangeDescriptor, Sequence[bytes]]]:
+        """Cut ascending keys at the ends of the cached ranges. Returns nothing if one of them is not cached."""
+        groups, first = [], 0
+        while first < len(keys):
+            found = self.cache.find(keys[first])
+            if found is None:
+                return []
+            end = bisect_left(keys, found.descriptor.end, first)
+            groups.append((found.descriptor, keys[first:end]))
+            first = end
+        return groups
 
     async def route(self, key: bytes, deadline_us: int) -> RangeDescriptor:
         """The descriptor of the range that holds `key`, as far as known."""

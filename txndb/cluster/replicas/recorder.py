@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -10,6 +11,8 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.txn.tracing import SYNC, TRACED, WORK, Span
+
+T = TypeVar("T")
 
 
 class Recorder:
@@ -32,6 +35,13 @@ class Recorder:
 
     def end(self, span: Span) -> None:
         self.spans.append(replace(span, end_us=self.now_us()))
+
+    async def during(self, span: Span, work: Awaitable[T]) -> T:
+        """End the span when the work ends."""
+        try:
+            return await work
+        finally:
+            self.end(span)
 
     def handle(self, replica: Replica, request: api.Request, handle: Handle) -> api.Response | None:
         """Call `replica.handle` and record it."""

@@ -13,9 +13,9 @@ from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.commit import Commit
 from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.finishing import Finisher, Unfinished
 
 _fence = recovery.fence
-_record = Commit._record
 _fix = SnapshotReads.fix
 _remember = Transaction._remember
 _rollback_to = Transaction.rollback_to
@@ -65,11 +65,13 @@ async def _drop_prepared(sender: Any, attempt: Any, anchor: bytes, own: Any, dea
     await recovery.resolve(sender, attempt, Timestamp(0), [own], (b"", b""), deadline_us)
 
 
-async def _record_last(self: Commit, at: Timestamp, deadline_us: int) -> api.Outcome:
-    """M8: the participants of a parallel commit resolve before its decision is recorded."""
-    others = [span for span in self._asked if not span[0] <= self._anchor <= span[1]]
-    await recovery.resolve(self._sender, self._txn.attempt, at, others, (b"", b""), deadline_us)
-    return await _record(self, at, deadline_us)
+def _resolve_at_once(self: Finisher, commit: Unfinished) -> None:
+    """M8: the participants of a parallel commit resolve while its decision is being recorded."""
+    self._enqueue(commit, None)
+    for span in commit.spans:
+        if not span[0] <= commit.anchor <= span[1]:
+            commit.open += 1
+            self._enqueue(commit, span)
 
 
 async def _fence_first_key(
@@ -97,7 +99,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K2": [Variant(Transaction, "lock", _lock_shared)],
     "K7": [Variant(Transaction, "rollback_to", _forgive)],
     "M7": [Variant(recovery, "recover", _drop_prepared)],
-    "M8-order": [Variant(Commit, "_record", _record_last)],
+    "M8-order": [Variant(Finisher, "finish", _resolve_at_once)],
     "M8-keys": [Variant(recovery, "fence", _fence_first_key)],
     "M8-wait": [Variant(Commit, "_after_commit_wait", _answer_at_once)],
     "K2-final": [Variant(Commit, "_unless_aborted", _assume_aborted)],

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from txndb.ids import AttemptId, Timestamp
 from txndb.ranges import api
-from txndb.ranges.command import Command, OnePhaseCommand, PrepareCommand, ResolveCommand
+from txndb.ranges.command import Command, OnePhaseCommand, PrepareCommand, ResolveCommand, SettleCommand
 from txndb.ranges.state import PreparedAttempt, RangeState
 
 
@@ -52,9 +52,16 @@ class ParallelCommits:
         elif isinstance(command, OnePhaseCommand):  # a late copy, which may commit the attempt by itself
             self._attempts.pop(command.attempt, None)
         elif isinstance(command, ResolveCommand) and command.at:
-            seen = self._attempts.get(command.attempt)
-            if seen is not None and not seen.decided:
-                self._report(name, command.attempt, "is resolved before its decision is recorded")
+            self._on_resolve(name, command.attempt)
+        elif isinstance(command, SettleCommand):
+            for one in command.settlements:
+                if not one.participants:
+                    self._on_resolve(name, one.attempt)
+
+    def _on_resolve(self, name: str, attempt: bytes) -> None:
+        seen = self._attempts.get(attempt)
+        if seen is not None and not seen.decided:
+            self._report(name, attempt, "is resolved before its decision is recorded")
 
     def on_applied(self, name: str, state: RangeState, before: dict[bytes, PreparedAttempt]) -> None:
         """A replica, which had these prepare records, has applied entries (promises 1 and 3)."""

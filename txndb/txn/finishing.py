@@ -1,0 +1,144 @@
+"""Finishes the committed attempts of one gateway in bulk: decisions, resolves and forgetting (rules M5, M8).
+
+The steps of parallel commits queue by range. One `Settle` request, which is one log entry, takes all that have queued
+while the previous one was under way. So a lone client waits for nothing, and many share the cost. An attempt that meets
+anything unusual, such as a split or a missing record, is finished by itself instead.
+
+Forgetting is best effort: a leaseholder finishes by itself the decisions that stay.
+
+Invariant: no resolve of an attempt is queued before its decision is recorded (M8).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final
+
+from txndb.errors import TxndbError, UnavailableError
+from txndb.ids import AttemptId, RangeId, Timestamp
+from txndb.ranges import api
+from txndb.txn.recovery import SpanPair, flatten, gather
+from txndb.txn.routing import Sender
+
+FORGET_AFTER_S: Final = 0.1
+TIMEOUT_US: Final = 2_000_000
+
+Work = Coroutine[Any, Any, Any]
+
+
+class Unfinished:
+    """A parallel commit whose client has been answered."""
+
+    __slots__ = ("alone", "anchor", "at", "attempt", "done", "is_urgent", "open", "spans")
+
+    def __init__(
+        self,
+        attempt: AttemptId,
+        anchor: bytes,
+        at: Timestamp,
+        spans: list[SpanPair],
+        is_urgent: bool,
+        done: Callable[[], None],
+        alone: Callable[[], Work],
+    ) -> None:
+        self.attempt, self.anchor, self.at, self.spans = attempt, anchor, at, spans
+        self.is_urgent = is_urgent
+        """Whether others probably wait for its locks, so that its steps do not queue."""
+        self.done = done
+        """Called when every participant has resolved, unless `alone` has been."""
+        self.alone: Callable[[], Work] | None = alone
+        """Finishes it with requests of its own. None once that has begun."""
+        self.open = 0
+        """The number of its resolves that are queued or under way."""
+
+
+Step = tuple[Unfinished, SpanPair | None]
+"""The resolve of one span, or the decision (None)."""
+
+
+class Finisher:
+    """The committed attempts of one gateway that are not finished yet."""
+
+    def __init__(self, sender: Sender, spawn: Callable[[Work, str], object]) -> None:
+        self._sender = sender
+        self._spawn = spawn
+        self._queues: dict[RangeId, list[Step]] = {}
+        """A range has a queue while a task sends its steps."""
+        self._resolved: list[tuple[AttemptId, bytes]] = []
+
+    def finish(self, commit: Unfinished) -> None:
+        """Record a parallel commit's decision, and then resolve its other participants."""
+        self._enqueue(commit, None)
+
+    def _enqueue(self, commit: Unfinished, span: SpanPair | None) -> None:
+        route = self._sender.cache.find(commit.anchor if span is None else span[0])
+        if route is None:
+            self._leave_alone(commit)
+        elif commit.is_urgent:
+            self._spawn(self._settle([(commit, span)]), "settle")
+        elif (range_id := route.descriptor.range_id) in self._queues:
+            self._queues[range_id].append((commit, span))
+        else:
+            self._queues[range_id] = [(commit, span)]
+            self._spawn(self._drain(range_id), "settle")
+
+    async def _drain(self, range_id: RangeId) -> None:
+        while steps := self._queues[range_id]:
+            self._queues[range_id] = []
+            await self._settle(steps)
+        del self._queues[range_id]
+
+    async def _settle(self, steps: list[Step]) -> None:
+        request = api.Settle(
+            [api.Settlement(one.attempt, one.at, [] if span else flatten(one.spans)) for one, span in steps]
+        )
+        first, span = steps[0]
+        key = first.anchor if span is None else span[0]
+        try:
+            response = await self._sender.send(key, request, self._sender.deadline_us(TIMEOUT_US))
+        except TxndbError:
+            response = api.Ok()
+        answer = response if isinstance(response, api.Settled) else api.Settled([], b"", b"")
+        settled = set(answer.attempts)
+        for commit, span in steps:
+            if commit.attempt not in settled or (
+                span and not answer.start <= span[0] <= span[1] < answer.end
+            ):
+                self._leave_alone(commit)
+                continue
+            if span is None:
+                for other in commit.spans:
+                    if not answer.start <= other[0] <= other[1] < answer.end:
+                        commit.open += 1
+                        self._enqueue(commit, other)
+            else:
+                commit.open -= 1
+            if not commit.open and commit.alone is not None:
+                commit.done()
+                self.forget(commit.attempt, commit.anchor)
+
+    def _leave_alone(self, commit: Unfinished) -> None:
+        alone, commit.alone = commit.alone, None
+        if alone is not None:
+            self._spawn(alone(), "resolve")
+
+    def forget(self, attempt: AttemptId, anchor: bytes) -> None:
+        """Have the decision of an attempt that every participant has resolved forgotten soon."""
+        if not self._resolved:
+            self._spawn(self._forget_all(), "forget")
+        self._resolved.append((attempt, anchor))
+
+    async def _forget_all(self) -> None:
+        await asyncio.sleep(FORGET_AFTER_S)
+        resolved, self._resolved = self._resolved, []
+        sender, deadline_us = self._sender, self._sender.deadline_us(TIMEOUT_US)
+        ranges: dict[RangeId, tuple[bytes, list[AttemptId]]] = {}
+        for attempt, anchor in resolved:
+            if (route := sender.cache.find(anchor)) is not None:
+                ranges.setdefault(route.descriptor.range_id, (anchor, []))[1].append(attempt)
+        with suppress(UnavailableError):
+            await gather(
+                [sender.send(key, api.ForgetMany(some), deadline_us) for key, some in ranges.values()]
+            )
