@@ -41,8 +41,8 @@ BUSY_US_MAX: Final = 2_000_000
 LEASE_DRIFT_PERCENT: Final = 10
 """A leader's lease is shortened by this share of the minimum election timeout, for clock-rate differences."""
 APPEND_BYTES_MAX: Final = 1024 * 1024
-APPLY_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The most bytes of committed entries that are handed over to be applied at once."""
+APPLY_BYTES_MAX: Final = 128 * 1024
+"""The most bytes of committed entries that are applied at once, unless one is larger. That takes a few milliseconds."""
 APPLY_ENTRIES_MAX: Final = 64
 """The most entries applied at once. A replica catching up on small entries would stall its node for seconds."""
 COMMIT_NOTICE_US: Final = 10_000

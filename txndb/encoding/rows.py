@@ -208,15 +208,13 @@ def _make_encoder(kinds: Sequence[str]) -> RowEncoder:
             raise ValueError(f"a row of {len(row)} columns for a table of {count}")
         return pack_row(row)
 
-    def encode_changed(row: Sequence[Any]) -> bytes:
-        values = list(row)
-        for i in dropped:
-            values[i] = None
-        for i in arrays:
-            values[i] = written(values[i])
-        return encode(values)
-
-    return encode_changed if dropped or arrays else encode
+    if not dropped and not arrays:
+        return encode
+    names = [f"c{i}" for i in range(count)]
+    cells = ["None" if i in dropped else f"written({n})" if i in arrays else n for i, n in enumerate(names)]
+    source = f"def encode(row):\n    {', '.join(names)}, = row\n    return pack_row(({', '.join(cells)},))"
+    encode_changed: RowEncoder = define(source, {"pack_row": pack_row, "written": written}, "encode")
+    return encode_changed
 
 
 def _make_decoder(kinds: Sequence[str], missing: tuple[Any, ...]) -> RowDecoder:

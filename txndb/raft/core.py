@@ -1288,6 +1288,11 @@ class Raft:
             sends_early=self.role is Role.LEADER and soft_state is None,
         )
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether committed entries that are durable here are still to be handed out."""
+        return self._handed < self.commit and self._handed < self.stable
+
     def take_committed(self) -> Sequence[Entry]:
         """Hand out a leader's committed entries that are durable here, even while a Ready is outstanding. The driver
         applies them at once, and calls `applied_to`. Followers alone may commit an entry, so `stable` may lag (B5)."""

@@ -94,6 +94,8 @@ class BackgroundTasks:
         store.tick()
         self._node.calls.sweep()
         store.attest_when_idle()
+        if not store.compactions and store.engine.needs_flush():
+            self._compact()  # before the engine would sync all of it by itself, on the event loop
         self.index.on_tick()
         self._placement.on_tick()
 

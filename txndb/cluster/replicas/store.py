@@ -32,7 +32,6 @@ from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, InternalError, StoreError, TxndbError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.limits import (
-    APPLY_ENTRIES_MAX,
     BULK_US,
     ELECTION_MAX_US,
     GATHER_US,
@@ -233,6 +232,8 @@ class Store:
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0
+        self.compactions = 0
+        """How many calls of `compact` are running."""
         self.flush_count = 0
         self.applied_count = 0
         self.elections_won = self.leases_lost = 0
@@ -782,7 +783,7 @@ class Store:
             replica.leaseholder.on_lease()
         if replica.out:
             self._process_outputs(slot)
-        if len(ready.committed) == APPLY_ENTRIES_MAX:
+        if ready.committed and replica.raft.has_backlog:
             self._loop.call_soon(self._mark, slot)  # let other work run first
         elif replica.raft.has_ready():
             self._mark(slot)
@@ -895,6 +896,13 @@ class Store:
 
     async def compact(self) -> None:
         """Truncate logs below what is durable in the engine (P3), and write memtables out when they have grown."""
+        self.compactions += 1
+        try:
+            await self._compact()
+        finally:
+            self.compactions -= 1
+
+    async def _compact(self) -> None:
         points = {slot: self._truncation_point(slot) for slot in self.slots.values()}
         grown = {slot: point for slot, point in points.items() if point is not None}
         if not grown and not self.engine.needs_flush():

@@ -44,6 +44,8 @@ from txndb.txn.run import run
 
 BUFFERED_ROWS_MAX = 2000
 CHUNK_ROWS = 2000
+INGESTED_ROWS = 1000
+"""The number of entries in one log entry. Other transactions wait while a replica applies it, for about 3 ms."""
 SORTED_ROWS = 16_000
 """The number of entries that are sorted together before they are written. Sorting them takes about 10 ms."""
 PAGE_ROWS = 500
@@ -115,7 +117,8 @@ class IndexWriter:
     async def _ingest(self, pending: list[Write]) -> None:
         """Ingest entries in key order, because adjacent keys are cheaper for the storage engine."""
         pending.sort(key=_KEY)
-        chunks = iter([pending[first : first + CHUNK_ROWS] for first in range(0, len(pending), CHUNK_ROWS)])
+        size = min(CHUNK_ROWS, INGESTED_ROWS)
+        chunks = (pending[first : first + size] for first in range(0, len(pending), size))
 
         async def send() -> None:
             for chunk in chunks:
@@ -287,6 +290,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
     async def fill(rows: list[Row]) -> None:
         for at in range(0, len(rows), PAGE_ROWS):
             await writer.write(entries.of(await complete(rows[at : at + PAGE_ROWS])))
+            await asyncio.sleep(0)
 
     async with IndexWriter(c.kv, c.txn, [(table.id, index.id)]) as writer:
         await each_row(c, codec, fill)
@@ -310,6 +314,7 @@ async def rewrite_table(
             page = await complete(rows[at : at + PAGE_ROWS])
             _must_have_keys(new, page, entries)
             await writer.write(entries.of(page))
+            await asyncio.sleep(0)
 
     async with IndexWriter(c.kv, c.txn, new.index_ids) as writer:
         await each_row(c, source, fill)

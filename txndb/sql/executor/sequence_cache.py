@@ -191,7 +191,11 @@ class SequenceCache:
     def cached_rowid(self, least: int) -> int | None:
         """The next hidden row id, if that needs no waiting. A block that is below `least` is not used."""
         block = self._blocks[ROWIDS]
-        return block.take() if block.is_left(()) and block.values[block.used] >= least else None
+        used = block.used
+        if used < len(block.values) and (rowid := block.values[used]) >= least:
+            block.used = used + 1
+            return rowid
+        return None
 
     async def next_rowid(self, least: int) -> int:
         """The next hidden row id, after taking a block."""

@@ -176,6 +176,9 @@ class Refresher:
         self._postponed.pop(table_id, None)
         if not isinstance(table, TableDesc):
             return
+        if table_id in self._service.analyzing:  # a bulk load is often followed by ANALYZE
+            self._postponed[table_id] = _Postponed(self._now_us() + RETRY_US, may_hurry=False)
+            return
         is_rewritten = before.index_id != table.primary.id
         if is_rewritten:
             counted = await self._service.count(reading, table)

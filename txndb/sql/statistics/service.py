@@ -48,6 +48,8 @@ class StatisticsService:
         self.range_sizes = range_sizes
         self.on_stored: Callable[[], None] = lambda: None
         """Tells the other nodes to catch up."""
+        self.analyzing: list[int] = []
+        """The tables that this node is sampling now."""
         self._kv = kv
         self._leases = leases
         self.wall_us = wall_us
@@ -112,7 +114,11 @@ class StatisticsService:
     ) -> tuple[Analyzed, int]:
         """Analyze the named columns, or all. Return the result and the number of rows in the sample."""
         before, earlier = self.cache.summary(table.id), self.cache.distributions(table.id, reader)
-        found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
+        self.analyzing.append(table.id)
+        try:
+            found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
+        finally:
+            self.analyzing.remove(table.id)
         members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
         ranges = len(members)
         if found.rows >= FIRST_ENTRIES:  # measuring a range takes longer than analyzing a smaller table
