@@ -58,6 +58,7 @@ from txndb.ranges.command import (
 from txndb.ranges.deadspans import DeadSpans
 from txndb.ranges.descriptor import FIRST_NEIGHBOUR, RangeDescriptor
 from txndb.ranges.pages import PageCache
+from txndb.ranges.sizes import SizeSketch
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 
@@ -279,6 +280,9 @@ class RangeState:
         """The bytes applied since then. It is negative while there is no need to measure again."""
         self.size_bytes = 0
         """The size shown to operators: the measured size plus everything applied since."""
+        self.sketch = SizeSketch()
+        self.right_sketches: dict[RangeId, SizeSketch] = {}
+        """The sketches of right halves, until the store opens their replicas."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
         """By key, outcomes in the batch that is being built; the engine does not show them yet."""
         self.decisions: dict[bytes, DecisionRecord] = {}
@@ -376,6 +380,7 @@ class RangeState:
         self.engine.write(batch)
         self.unmeasured_bytes += batch.bytes
         self.size_bytes += batch.bytes
+        self.sketch.unplaced_bytes += batch.bytes
         self._fresh_outcomes.clear()
 
     def _apply_command(self, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
@@ -536,6 +541,7 @@ class RangeState:
         if command.versions:
             self._invalidate_caches(command.lowest, command.highest)
             batch.add(command.versions, len(entry.data))
+            self.sketch.place(command.lowest, len(entry.data))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_bound(self, batch: WriteBatch, entry: Entry, command: FixBoundCommand) -> Effect:
@@ -652,6 +658,7 @@ class RangeState:
             merged_id_max=left.merged_id_max,
         )
         self.unmeasured_bytes = max(self.unmeasured_bytes, 0)
+        right_sketch = self.sketch.split(command.cut)
         neighbour = left.neighbour and right.range_id
         self.set_descriptor(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
         for attempt, prepared in list(self.prepares.items()):
@@ -667,6 +674,7 @@ class RangeState:
                 batch.delete_range(start, end)
             return Effect(entry.index, entry.term, command, Verdict.APPLIED)
         self._put_right_half(batch, right, mine)
+        self.right_sketches[right.range_id] = right_sketch
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, right=right)
 
     def _put_right_half(self, batch: WriteBatch, right: RangeDescriptor, mine: ReplicaId) -> None:
@@ -741,7 +749,7 @@ class RangeState:
         # What was cached for these keys before a split is out of date.
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
-        self.unmeasured_bytes = 0
+        self.unmeasured_bytes, self.sketch = 0, SizeSketch()
         put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, merged_away=True))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)
 
@@ -763,6 +771,7 @@ class RangeState:
         batch.delete_range(*data_span(command.start, command.end))
         self.dead.on_writes(command.start, command.end)
         self.pages.on_writes(command.start, command.end)
+        self.sketch = SizeSketch()
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_gc(self, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
@@ -776,6 +785,8 @@ class RangeState:
             rows_max=command.rows_max,
             examined_max=command.examined_max,
         )
+        if page.removed:
+            self.sketch = SizeSketch()
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=page.resume_key or b"")
 
     def _on_outcome_gc(self, batch: WriteBatch, entry: Entry, command: OutcomeGcCommand) -> Effect:

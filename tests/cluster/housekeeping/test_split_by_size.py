@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
-from txndb.encoding.keys import KEY_MAX, META, META_END
+from txndb.cluster.housekeeping.split_queue import SplitQueue
+from txndb.encoding.keys import KEY_MAX, META, META_END, TABLES
 from txndb.errors import OutcomeUnknownError, SqlError
 from txndb.ids import RangeId
 from txndb.sim.machine.process import NodeCore
@@ -36,6 +37,29 @@ def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) ->
     expected = [(400, sum(range(400)), 400 * 300)]
     for number in (1, 2, 3):
         assert world.at(number, "SELECT count(*), sum(k), sum(length(v)) FROM t") == expected
+
+
+def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    _split_at(monkeypatch, 400_000)
+    world = LeaseWorld(started=1)
+    world.wait(1)
+    node, scans, measure = world.node(1), [], SplitQueue._measure
+    monkeypatch.setattr(SplitQueue, "_measure", lambda *args: scans.append(1) or measure(*args))
+
+    async def load() -> None:
+        txn = node.begin()
+        for first in range(0, 1400, 20):
+            await txn.ingest([(TABLES + b"%05d" % key, b"x" * 1000) for key in range(first, first + 20)])
+        await txn.rollback()
+
+    world.run(load())
+    world.wait(3)
+    states = [slot.replica.state for slot in node.store.slots.values()]
+    sizes = [sum(len(value) for _, value in node.engine.iterate(*state.spans()[-1])) for state in states]
+    assert len(sizes) == 4 and 300_000 < min(sizes) <= max(sizes) < 400_000
+    assert not scans
 
 
 def test_a_split_waits_for_who_has_worked_there_for_long(monkeypatch: pytest.MonkeyPatch) -> None:

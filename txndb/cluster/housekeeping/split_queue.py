@@ -1,7 +1,8 @@
 """Splits ranges that have outgrown their maximum size.
 
 A size counts the key-value pairs as a snapshot carries them, which differs from their space on disk. Ranges are
-measured by a scan, in small steps and one after the other, and a size is cached until enough new data was written.
+measured by a scan, in small steps and one after the other, and a size is cached until enough new data was written. A
+range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
 
 Before cluster version 3 there is no placement (`txndb.cluster.placement`), and ranges get their first replicas here:
 1. A range gets another replica only when its size is known, and small enough for a snapshot.
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from itertools import pairwise
 from typing import Final
 
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
@@ -26,6 +28,7 @@ from txndb.raft.types import NotLeader, ProposalDropped
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
+from txndb.ranges.sizes import UNKNOWN, SizeSketch
 from txndb.ranges.state import RangeState
 from txndb.versions import Since
 
@@ -147,7 +150,8 @@ class SplitQueue:
     async def check_size(self, state: RangeState) -> None:
         """Measure a range, and split it if it is too large. Its halves are then measured again."""
         bytes_max = self._bytes_max(state)
-        size, cut = await self._measure(state, bytes_max)
+        above = max(state.descriptor.start, META_END)
+        size, cut = state.sketch.estimate(bytes_max, above) or await self._measure(state, bytes_max)
         if size > bytes_max and cut is not None:
             await self.split(cut, mergeable=True)
             return
@@ -160,6 +164,8 @@ class SplitQueue:
         versions of a row stay together, and the meta index is never split."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
+        here, sketch = state.descriptor, SizeSketch()
+        state.sketch = sketch  # it gets what is written during the scan
         size, mark_at, pause_at = 0, bytes_max // MARKS, STEP_BYTES
         for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
             if size >= mark_at:
@@ -174,6 +180,10 @@ class SplitQueue:
             if size > pause_at or not count % STEP_PAIRS:
                 pause_at = size + STEP_BYTES
                 await asyncio.sleep(STEP_PAUSE_S)
+        if size <= 2 * bytes_max and state.descriptor.end == here.end:
+            sketch.unplaced_bytes += size - UNKNOWN
+            for (begins, key), (ends, _) in pairwise([(0, here.start), *marks, (size, b"")]):
+                sketch.place(key, ends - begins)
         nearest = min(marks, key=lambda mark: abs(mark[0] - size // 2), default=None)
         return size, nearest[1] if nearest is not None else None
 

@@ -77,6 +77,7 @@ from txndb.ranges.outputs import (
     WakeIn,
 )
 from txndb.ranges.replica import NodeResources, Replica, brings_data, stores_statistics
+from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state import (
     RAFT_INITIAL_INDEX,
     RAFT_INITIAL_TERM,
@@ -497,9 +498,12 @@ class Store:
         if state is not None:
             self._owner.on_descriptor(state.descriptor)
         self._owner.on_descriptor(right)
-        self._owner.spawn(self._open_right_half(right, output.handover), f"split r{right.range_id}")
+        sketch = SizeSketch() if state is None else state.right_sketches.pop(right.range_id)
+        self._owner.spawn(self._open_right_half(right, output.handover, sketch), f"split r{right.range_id}")
 
-    async def _open_right_half(self, right: RangeDescriptor, handover: Handover | None) -> None:
+    async def _open_right_half(
+        self, right: RangeDescriptor, handover: Handover | None, sketch: SizeSketch
+    ) -> None:
         try:
             await self._sync_right_half()
         except (OSError, TxndbError) as error:
@@ -520,6 +524,7 @@ class Store:
         state = RangeState.load(self.engine, right.range_id)
         if state is None:
             raise InternalError(f"the split left no state of range {right.range_id}")
+        state.sketch = sketch
         # A message may have created the replica before its split applied. Its vote stays (P5), but messages since its
         # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
         if old is not None:

@@ -1,7 +1,7 @@
 """The bytes of one PostgreSQL connection: messages in through a bounded queue, answers out as fast as they are read.
 
 Invariants:
-1. Reading pauses while QUEUE_BYTES_MAX bytes of messages wait.
+1. Reading pauses while QUEUE_BYTES_MAX bytes of messages, or QUEUE_MESSAGES_MAX messages, wait.
 2. A writer waits at the transport's high-water mark (`drain`), for at most `unread_us`: a client that leaves its
    answer unread for that long is disconnected.
 3. After the connection is lost every wait ends with `GoneError`.
@@ -27,6 +27,8 @@ from txndb.server.pg.contract import WireTimeout
 from txndb.sql.types.encodings import Encoding
 from txndb.tls.tunnel import HANDSHAKE
 
+QUEUE_MESSAGES_MAX: Final = 4096
+"""COPY often sends a short message for each row, and parsing a full queue of them would stall the node."""
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 
 log = logging.getLogger(__name__)
@@ -113,7 +115,8 @@ class PgStream(asyncio.Protocol):
         queue = self.queue
         queue.extend(self._parser.feed(data))
         self._queued_bytes += len(data)
-        if self._queued_bytes > QUEUE_BYTES_MAX and queue and not self._reading_paused:
+        is_full = self._queued_bytes > QUEUE_BYTES_MAX or len(queue) > QUEUE_MESSAGES_MAX
+        if is_full and queue and not self._reading_paused:
             self._reading_paused = True
             assert self._transport is not None
             self._transport.pause_reading()

@@ -1,0 +1,49 @@
+"""A sketch of where a range's bytes lie, so that a range that is loaded in bulk can be split without scanning it.
+
+It is in memory only, and no answer depends on it. A measurement by scan starts it, ingests add to it, and a split
+divides it. Other writes only make it less precise.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+UNKNOWN: Final = 1 << 62
+IMPRECISION: Final = 16
+"""A sketch serves while it misses at most the maximum size of a range divided by this."""
+
+
+class SizeSketch:
+    """The bytes of a range, in pieces that are each placed at one of their keys."""
+
+    __slots__ = ("pieces", "unplaced_bytes")
+
+    def __init__(self, unplaced_bytes: int = UNKNOWN) -> None:
+        self.pieces: list[tuple[bytes, int]] = []
+        self.unplaced_bytes = unplaced_bytes
+        """The bytes that were written, but are in no piece."""
+
+    def place(self, key: bytes, size: int) -> None:
+        """Say where `size` of the written bytes lie."""
+        self.pieces.append((key, size))
+        self.unplaced_bytes -= size
+
+    def split(self, cut: bytes) -> SizeSketch:
+        """Remove the pieces from `cut` on, and return their sketch."""
+        right = SizeSketch(self.unplaced_bytes)
+        right.pieces = [piece for piece in self.pieces if piece[0] >= cut]
+        self.pieces = [piece for piece in self.pieces if piece[0] < cut]
+        return right
+
+    def estimate(self, bytes_max: int, above: bytes) -> tuple[int, bytes] | None:
+        """Return the size and a key above `above` near the middle, or None if the range must be scanned. A small range
+        always is: that is cheap, and a piece would be a large part of it."""
+        total = sum(size for _, size in self.pieces)
+        if self.unplaced_bytes > bytes_max // IMPRECISION or total < bytes_max // 4:
+            return None
+        below = 0
+        for key, size in sorted(self.pieces):
+            if key > above and total // 3 <= below <= total * 2 // 3 and below + size > total // 2:
+                return total, key
+            below += size
+        return None
