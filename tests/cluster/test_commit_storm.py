@@ -1,0 +1,152 @@
+"""Short commits under late copies of their requests, cancels, splits, lease transfers and dying gateways (K2, K9, M8).
+
+Each transaction adds one to some counters, writes some keys blindly, and writes a receipt. Afterwards every counter
+equals the number of its receipts, every acknowledged transaction has all its receipts at its timestamp, and no refused
+one has any.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from txndb.cluster.node import Node
+from txndb.encoding.keys import index_prefix
+from txndb.errors import OutcomeUnknownError, TxndbError
+from txndb.ids import NodeId, Timestamp
+from txndb.ranges import api
+from txndb.storage import mvcc
+from txndb.txn.api import Lock
+
+PREFIX = index_prefix(9_000, 1)
+PLACES = [PREFIX + bytes([letter]) for letter in b"abcdef"]
+"""Each place is a counter. After it come a key for blind writes, a key that is inserted once, and receipts."""
+COPIED = (api.OnePhase, api.Prepare, api.Settle, api.Recover, api.Bequeath, api.Resolve, api.Fence, api.Release)
+
+
+class Storm(LeaseWorld):
+    def __init__(self, seed: int, *canaries: str) -> None:
+        super().__init__(*canaries, seed=seed)
+        self.rng = Random(seed)
+        self.receipts: list[list[bytes]] = []
+        self.told: dict[int, Timestamp] = {}
+        """By transaction, the commit timestamp that its caller learned, or 0 for a certain failure."""
+        self.copies: list[tuple[bytes, api.Request]] = []
+        self.running: list[asyncio.Task[None]] = []
+        for cut in (PREFIX, PLACES[3]):
+            self.run(self.node(1).split_queue.split(cut))
+        for number in (1, 2, 3):
+            self._disturb(self.node(number))
+
+    def _disturb(self, node: Node) -> None:
+        sender: Any = node.sender
+        send = sender.send
+
+        async def disturbed(key: bytes, request: api.Request, *rest: Any) -> Any:
+            if key.startswith(PREFIX) and isinstance(request, COPIED):
+                self.copies.append((key, request))
+                if self.rng.random() < 0.15:
+                    await asyncio.sleep(self.rng.choice((0.002, 0.02, 0.3)))
+                if self.rng.random() < 0.05 and hasattr(request, "txn"):  # the gateway is falsely suspected
+                    for other in map(self.node, (1, 2, 3)):
+                        for replica in other.store.leaders():
+                            self.loop.call_later(0.004, other.background_tasks._drop, replica, request.txn.attempt)
+            return await send(key, request, *rest)
+
+        sender.send = disturbed
+
+    async def _transact(self, node: Node) -> None:
+        rng, number, txn = self.rng, len(self.receipts), node.begin()
+        counted = rng.sample(PLACES, rng.randint(0, 2))
+        receipts = [place + b"r%05d" % number for place in counted] + [rng.choice(PLACES) + b"s%05d" % number]
+        self.receipts.append(receipts)
+        try:
+            for place in counted:
+                (value,) = await txn.get([place], rng.choice((Lock.SHARED, Lock.EXCLUSIVE, Lock.EXCLUSIVE)))
+                txn.put(place, b"%d" % (int(value or 0) + 1))
+            if rng.random() < 0.3:
+                await txn.get([rng.choice(PLACES) + b"b"])
+                await asyncio.sleep(0.01)
+            if rng.random() < 0.1:
+                once = rng.choice(PLACES) + b"i"
+                txn.expect_absent([once])
+                txn.put(once, b"1")
+                receipts.append(once + b"%05d" % number)
+            for key in (*receipts, *(place + b"b" for place in rng.sample(PLACES, rng.randint(0, 1)))):
+                txn.put(key, b"1")
+            self.told[number] = await txn.commit()
+        except OutcomeUnknownError:
+            pass
+        except (TxndbError, asyncio.CancelledError):
+            if not node._closed:
+                self.told[number] = Timestamp(0)
+            await txn.rollback()
+
+    def _replay(self) -> None:
+        key, request = self.rng.choice(self.copies[-self.rng.choice((5, 20, 200)) :])
+        for node in map(self.node, (1, 2, 3)):
+            for replica in list(node.store.leaders()):
+                if replica.state is not None and replica.state.descriptor.contains(key):
+                    node.store.handle(replica.range_id, request, self.loop.create_future())
+
+    async def _rearrange(self, node: Node) -> None:
+        key = self.rng.choice(PLACES) + self.rng.choice((b"", b"b", b"r", b"s"))
+        with suppress(TxndbError):
+            if self.rng.random() < 0.5:
+                await node.split_queue.split(key, mergeable=True)
+            elif led := list(node.store.leaders()):
+                request = api.TransferLease(key, NodeId(self.rng.randint(1, 3)))
+                node.store.handle(self.rng.choice(led).range_id, request, None)
+
+    def rage(self, steps: int) -> None:
+        for _ in range(steps):
+            number, draw = self.rng.randint(1, 3), self.rng.random()
+            host, node = self.hosts[number - 1], self.node(number)
+            assert host.incarnation is not None
+            self.running = [task for task in self.running if not task.done()]
+            if draw < 0.45 and len(self.running) < 6:
+                self.running.append(host.incarnation.spawn(self._transact(node)))
+            elif 0.45 <= draw < 0.9 and self.copies:
+                self.loop.call_soon(self._replay)
+            elif 0.9 <= draw < 0.96 and self.running:
+                self.rng.choice(self.running).cancel()
+            elif 0.96 <= draw < 0.995:
+                host.incarnation.spawn(self._rearrange(node))
+            elif draw >= 0.995:
+                self.restart(number)
+                self._disturb(self.node(number))
+                self.running = []
+            self.loop.run_until_us(self.loop.now_us + self.rng.choice((300, 2_000, 15_000)))
+
+    def read(self, keys: list[bytes]) -> list[bytes | None]:
+        return self.run(self.node(1).snapshot().get(keys))
+
+    def written_at(self, key: bytes) -> int:
+        return max(mvcc.get(self.node(number).engine, key)[1] for number in (1, 2, 3))
+
+    def judge(self) -> None:
+        self._until(lambda: not any(self.node(number).pending() for number in (1, 2, 3)))
+        every = [key for receipts in self.receipts for key in receipts]
+        stored = {key for key, value in zip(every, self.read(every), strict=True) if value}
+        for number, receipts in enumerate(self.receipts):
+            found = stored.intersection(receipts)
+            assert len(found) in (0, len(receipts)), f"half of transaction {number}"
+            if number in self.told:
+                assert set(map(self.written_at, receipts)) == {self.told[number]}, f"transaction {number}"
+        for place, value in zip(PLACES, self.read(PLACES), strict=True):
+            assert int(value or 0) == sum(key.startswith(place + b"r") for key in stored)
+            assert sum(key.startswith(place + b"i") for key in stored) <= 1
+
+
+@pytest.mark.parametrize("seed", [1, 3])
+def test_every_commit_is_whole_and_as_its_caller_was_told(seed: int) -> None:
+    storm = Storm(seed)
+    storm.rage(400)
+    storm.judge()
+    assert sum(map(bool, storm.told.values())) > 10
+    dispose_worlds()
