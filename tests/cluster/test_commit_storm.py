@@ -22,11 +22,21 @@ from txndb.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.storage import mvcc
 from txndb.txn.api import Lock
+from txndb.txn.commit import Commit
 
 PREFIX = index_prefix(9_000, 1)
 PLACES = [PREFIX + bytes([letter]) for letter in b"abcdef"]
 """Each place is a counter. After it come a key for blind writes, a key that is inserted once, and receipts."""
-COPIED = (api.OnePhase, api.Prepare, api.Settle, api.Recover, api.Bequeath, api.Resolve, api.Fence, api.Release)
+COPIED = (
+    api.OnePhase,
+    api.Prepare,
+    api.Settle,
+    api.Recover,
+    api.Bequeath,
+    api.Resolve,
+    api.Fence,
+    api.Release,
+)
 
 
 class Storm(LeaseWorld):
@@ -43,6 +53,9 @@ class Storm(LeaseWorld):
         for number in (1, 2, 3):
             self._disturb(self.node(number))
 
+    def _serving(self) -> list[Node]:
+        return [self.node(host.machine) for host in self.hosts if host.ready]
+
     def _disturb(self, node: Node) -> None:
         sender: Any = node.sender
         send = sender.send
@@ -53,9 +66,11 @@ class Storm(LeaseWorld):
                 if self.rng.random() < 0.15:
                     await asyncio.sleep(self.rng.choice((0.002, 0.02, 0.3)))
                 if self.rng.random() < 0.05 and hasattr(request, "txn"):  # the gateway is falsely suspected
-                    for other in map(self.node, (1, 2, 3)):
+                    for other in self._serving():
                         for replica in other.store.leaders():
-                            self.loop.call_later(0.004, other.background_tasks._drop, replica, request.txn.attempt)
+                            self.loop.call_later(
+                                0.004, other.background_tasks._drop, replica, request.txn.attempt
+                            )
             return await send(key, request, *rest)
 
         sender.send = disturbed
@@ -89,7 +104,7 @@ class Storm(LeaseWorld):
 
     def _replay(self) -> None:
         key, request = self.rng.choice(self.copies[-self.rng.choice((5, 20, 200)) :])
-        for node in map(self.node, (1, 2, 3)):
+        for node in self._serving():
             for replica in list(node.store.leaders()):
                 if replica.state is not None and replica.state.descriptor.contains(key):
                     node.store.handle(replica.range_id, request, self.loop.create_future())
@@ -139,14 +154,26 @@ class Storm(LeaseWorld):
             if number in self.told:
                 assert set(map(self.written_at, receipts)) == {self.told[number]}, f"transaction {number}"
         for place, value in zip(PLACES, self.read(PLACES), strict=True):
-            assert int(value or 0) == sum(key.startswith(place + b"r") for key in stored)
+            assert int(value or 0) == sum(key.startswith(place + b"r") for key in stored), (
+                "a transaction is lost"
+            )
             assert sum(key.startswith(place + b"i") for key in stored) <= 1
 
 
-@pytest.mark.parametrize("seed", [1, 3])
+@pytest.mark.parametrize("seed", [2, 3])
 def test_every_commit_is_whole_and_as_its_caller_was_told(seed: int) -> None:
     storm = Storm(seed)
     storm.rage(400)
     storm.judge()
     assert sum(map(bool, storm.told.values())) > 10
+    dispose_worlds()
+
+
+def test_a_gateway_that_takes_a_refusal_as_final_deceives_its_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Commit, "_unless_aborted", lambda self: asyncio.sleep(0))
+    with pytest.raises(AssertionError, match="transaction"):
+        for seed in range(1, 30):
+            storm = Storm(seed)
+            storm.rage(400)
+            storm.judge()
     dispose_worlds()

@@ -96,3 +96,13 @@ def test_a_statement_whose_rows_are_updated_next_locks_them_at_once_until_that_s
     count_losses(world, lambda _: [read], nodes=1)
     for reader in (world.connect(1), world.connect(1)):
         world.execute(reader, "SET lock_timeout = '10ms'", "BEGIN", read)
+
+
+def test_nobody_waits_out_the_grace_for_a_holder_that_has_lost_already() -> None:
+    world = accounts(apart=True)
+    hasty, patient, loser = (world.connect(number) for number in (1, 2, 3))
+    world.execute(hasty, "SET deadlock_timeout = '1ms'", "BEGIN", "SELECT 1")
+    world.execute(patient, "SET deadlock_timeout = '1h'", "BEGIN", "SELECT 1")
+    world.execute(loser, "BEGIN", add(0), add(1))
+    world.execute(hasty, add(0))
+    world.run(patient.execute(add(1)), bound_s=0.3)

@@ -12,6 +12,7 @@ from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn import commit, coordinator
 from txndb.txn.api import Lock
+from txndb.versions import Since
 
 FULL = api.Refused("53100", "the node's disk is full")
 WOUNDED = api.Wounded("its locks were lost")
@@ -305,3 +306,49 @@ def test_each_savepoint_undoes_what_came_after_it_and_no_more() -> None:
         await txn.rollback()
 
     run(story)
+
+
+# -- parallel commits ------------------------------------------------------------------------------------------
+
+
+def test_M8_the_gateway_waits_until_the_highest_bound_has_passed() -> None:
+    async def story(gateway: FakeGateway) -> None:
+        gateway.version_in_use = Since.PARALLEL_COMMITS
+        txn = await write(gateway, b"b", b"p")
+        gateway.holders.script(api.Prepare, 2, api.Prepared(at(900)))
+        committing = asyncio.ensure_future(txn.commit())
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert gateway.holders.log[-2:] == ["Prepare r1 b", "Prepare r2 p"] and not committing.done()
+        gateway.time.now_us += 1000
+        assert await committing == at(900)
+
+    log = run(story).holders.log
+    assert log[log.index("Settle r1") :] == ["Settle r1", "Decide r1", "Resolve r2 p", "ForgetMany r1"]
+
+
+def test_M8_a_gateway_that_cannot_trust_its_clock_lets_the_anchor_wait_and_does_not_abort() -> None:
+    async def story(gateway: FakeGateway) -> None:
+        gateway.version_in_use = Since.PARALLEL_COMMITS
+        txn = await write(gateway, b"b", b"p")
+
+        def doubt(request: api.Prepare) -> api.Response:
+            gateway.clock.contradicted = True
+            return api.Prepared(at(5))
+
+        gateway.holders.script(api.Prepare, 2, doubt)
+        gateway.holders.script(api.Recover, 1, api.Outcome(api.COMMITTED, at(5), []))
+        assert await txn.commit() == at(5)
+
+    (asked,) = [request for _, request in run(story).holders.requests if isinstance(request, api.Recover)]
+    assert not asked.force
+
+
+def test_M8_the_anchor_is_the_key_that_was_waited_for() -> None:
+    async def story(gateway: FakeGateway) -> None:
+        gateway.version_in_use = Since.PARALLEL_COMMITS
+        gateway.holders.script(api.Get, 2, api.Values(b"t2", [None], Timestamp(0), waited=True))
+        await (await write(gateway, b"b", b"p")).commit()
+
+    prepares = [request for _, request in run(story).holders.requests if isinstance(request, api.Prepare)]
+    assert [(one.anchor, one.listed) for one in prepares] == [(b"p", []), (b"p", [b"b", b"p"])]

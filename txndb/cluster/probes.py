@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import ProbeEnvelope
 from txndb.ids import NodeId, RangeId
@@ -29,6 +31,11 @@ def on_probe(node: NodeRole, sender: NodeId, envelope: ProbeEnvelope) -> None:
             node.store.process_outputs(slot.replica)
         return
     txn = node.transactions.get(probe.target.attempt)
+    if txn is not None and txn.is_dead and txn.attempt == probe.holder:
+        # The holder has lost already, and only its client has yet to roll back. The probe returns, so it is wounded.
+        back = replace(probe, target=probe.origin)
+        send_probe(node, probe.origin.gateway, ProbeEnvelope(RangeId(0), back))
+        return
     route = node.sender.cache.find(txn.asked_key) if txn is not None and txn.asking else None
     if route is not None:
         send_probe(node, node_of(route.leader), ProbeEnvelope(route.descriptor.range_id, probe))

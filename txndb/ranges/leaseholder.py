@@ -942,7 +942,9 @@ class Leaseholder:
         if not isinstance(checked, tuple):
             return checked
         entry, bound = checked
-        if request.parallel and self._is_past_lease(request, bound):
+        if (
+            request.parallel and bound > request.not_after
+        ):  # it may become c, which nobody checks later (M8, D1)
             return api.Wounded("its catalog lease ended before its commit timestamp", request.anchor)
         command = PrepareCommand(
             self.term,
@@ -956,11 +958,6 @@ class Leaseholder:
         )
         self._propose_entry(command, entry, bound, request, handle)
         return None
-
-    @staticmethod
-    def _is_past_lease(request: api.Prepare, bound: Timestamp) -> bool:
-        """Whether the bound passes the catalog lease. It may become c, which nobody checks afterwards (M8, D1)."""
-        return bound > request.not_after
 
     def _on_bound(self, request: api.FixBound, handle: Handle) -> api.Response | None:
         """Fix the bound once all parts are staged. From now on, readers above b wait for them (M3)."""

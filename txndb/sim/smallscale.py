@@ -11,6 +11,7 @@ from typing import Final
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
+from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
 from txndb.sql.session.advisory import table as advisory
@@ -41,6 +42,8 @@ PIECES: Final = (
 """For odd seeds: snapshots of many chunks, which are written in place and resume after an interruption."""
 ONE_IN: Final = 3
 """One in this many seeds runs at the small scale."""
+SUSPICIOUS_ONE_IN: Final = 5
+"""In one of this many seeds, leaseholders do not wait for a missed heartbeat (`txndb.sim.suspicion`)."""
 
 
 @contextmanager
@@ -48,7 +51,8 @@ def scaled(seed: int) -> Iterator[None]:
     """Run the `with` block at the scale that the seed selects."""
     small = SMALL if seed % ONE_IN == 0 else ()
     pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
-    undo = [variant.put() for variant in (*small, *pages, *(PIECES if seed % 2 else ()))]
+    suspicious = SUSPICIOUS if seed % SUSPICIOUS_ONE_IN == 2 else ()
+    undo = [variant.put() for variant in (*small, *pages, *suspicious, *(PIECES if seed % 2 else ()))]
     try:
         yield
     finally:

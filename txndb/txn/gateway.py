@@ -50,6 +50,10 @@ class Attempt(Protocol):
     def not_after(self) -> Timestamp:
         """Its commit timestamp may not be above this one (D1), which may move while it runs (D3)."""
 
+    @property
+    def is_dead(self) -> bool:
+        """Whether the attempt has lost and can only be rolled back (K7)."""
+
     def on_wound(self, reason: str, key: bytes = b"", winner: bytes = b"") -> None:
         """A wound notice arrived."""
 

@@ -143,7 +143,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M3": [Variant(Leaseholder, "_bound", lambda self, candidate: candidate)],
     "M4": [Variant(Leaseholder, "_on_validate", _validate_without_looking)],
     "M8": [Variant(RangeState, "undecided", lambda self, attempt: None)],
-    "M8-lease": [Variant(Leaseholder, "_is_past_lease", staticmethod(lambda request, bound: False))],
     "S1": [
         Variant(Leaseholder, "_before_snapshot", _snapshot_leaves_no_trace),
         Variant(LockTable, "committing", lambda self, start, end, at: []),

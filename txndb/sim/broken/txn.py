@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.ids import Timestamp, Token
-from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
 from txndb.txn import recovery
 from txndb.txn.api import Lock
@@ -81,17 +80,6 @@ async def _fence_first_key(
     return await _fence(sender, attempt, keys[:1], deadline_us)
 
 
-async def _answer_at_once(self: Commit, at: Timestamp) -> api.Outcome:
-    """M8: the gateway answers a parallel commit without commit wait."""
-    self._undecided = True
-    return api.Outcome(api.COMMITTED, at, [])
-
-
-async def _assume_aborted(self: Commit) -> None:
-    """K2, M8: a refusal is taken as final, and the anchor is not asked first."""
-    self._in_doubt = False
-
-
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "T4": [Variant(Commit, "_candidate", _candidate_by_clock)],
     "T5": [Variant(Commit, "_candidate", _candidate_by_clock)],
@@ -101,8 +89,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M7": [Variant(recovery, "recover", _drop_prepared)],
     "M8-order": [Variant(Finisher, "finish", _resolve_at_once)],
     "M8-keys": [Variant(recovery, "fence", _fence_first_key)],
-    "M8-wait": [Variant(Commit, "_after_commit_wait", _answer_at_once)],
-    "K2-final": [Variant(Commit, "_unless_aborted", _assume_aborted)],
     "passed": [Variant(Transaction, "validate_optimistic", lambda self, at: asyncio.sleep(0))],
     "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_every_read)],
 }
