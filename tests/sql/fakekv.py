@@ -164,6 +164,7 @@ class FakeTxn:
         self.done = False
         self.sealed = False
         self.newest = self.newest_locked = Timestamp(0)
+        self.is_batch = False
         self.attempt, self.no_wound, self.asking = age[1], False, 0
         self.lock_wait_us = 0
         self.not_after: int | None = None

@@ -142,6 +142,9 @@ class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
     `absent` need cluster version 7."""
     absent: list[bytes] = []
     """The written keys that must have no stored value. Otherwise the answer is `Declined`."""
+    is_batch: bool = False
+    """Whether its statements are independent, so that a gateway would regroup them after a split. Since
+    cluster version 7."""
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):

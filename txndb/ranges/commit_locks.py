@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from txndb.encoding.keys import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.locks import LockEntry, LockTable
 from txndb.ranges.state import RangeState
@@ -24,9 +25,9 @@ def decline(
     here, including the deletion of a key that it found absent (T5)."""
     if request.unlocked and not locks.can_take(entry, request.unlocked):
         return BUSY
-    engine, get = state.engine, mvcc.get
-    for key in request.absent:
-        if get(engine, key)[0] is not None:
+    if request.absent:
+        found = mvcc.get_all(state.engine, request.absent, TIMESTAMP_MAX, 0)
+        if found is None or found[0].count(None) != len(request.absent):
             return EXISTS
     if not request.token and type(request) is api.Prepare and _may_be_resolved(request, state):
         return BUSY

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from txndb.ranges import api
+from txndb.ranges.lockitems import FREE_ONLY
 
 SAMPLES_MAX: Final = 1024
 SAMPLES_MIN: Final = 32
@@ -28,7 +29,16 @@ class Sample(NamedTuple):
 class Meter:
     """The load of one range during one term of leadership."""
 
-    __slots__ = ("_every", "_read_us", "_spreads_reads", "load", "requests", "samples", "since_us", "warm_us")
+    __slots__ = (
+        "_divides_batches",
+        "_every",
+        "_read_us",
+        "load",
+        "requests",
+        "samples",
+        "since_us",
+        "warm_us",
+    )
 
     def __init__(self, now_us: int) -> None:
         self.since_us = self._read_us = now_us
@@ -40,7 +50,7 @@ class Meter:
         self.samples: list[Sample] | None = None
         """While a split key is sought: the sampled requests, in order of time."""
         self._every = 1
-        self._spreads_reads = False
+        self._divides_batches = False
 
     def read(self, now_us: int) -> int:
         """Bring `load` up to date. Called about once a second."""
@@ -50,17 +60,17 @@ class Meter:
         self.requests, self._read_us = 0, now_us
         return self.load
 
-    def begin_sampling(self, *, spreads_reads: bool = False) -> None:
-        """Sample requests until `cut` is called. With `spreads_reads`, a split that divides the keys of one read is
-        worth its second request, because the halves can go to other nodes."""
-        self.samples, self._every, self._spreads_reads = [], 1, spreads_reads
+    def begin_sampling(self, *, divides_batches: bool = False) -> None:
+        """Sample requests until `cut` is called. With `divides_batches`, a batch of independent statements counts as
+        one of its keys. Otherwise it counts as a whole, because smaller batches cost more messages and syncs."""
+        self.samples, self._every, self._divides_batches = [], 1, divides_batches
 
     def sample(self, request: api.Request) -> None:
         """Sample a request. The rate decreases, so that the samples cover the whole period."""
         if self.samples is None or self.requests % self._every:
             return
         if keys := _keys_of(request):
-            if self._spreads_reads and isinstance(request, api.SnapshotGet):
+            if self._divides_batches and _is_batch(request):
                 keys = [keys[len(self.samples) % len(keys)]]
             self.samples.append(Sample(min(keys), max(keys), isinstance(request, api.OnePhase | api.Prepare)))
         if len(self.samples) >= SAMPLES_MAX:
@@ -86,6 +96,12 @@ class Meter:
             ):
                 return cut
         return None
+
+
+def _is_batch(request: api.Request) -> bool:
+    if isinstance(request, api.Get):
+        return request.mode == FREE_ONLY
+    return request.is_batch if isinstance(request, api.OnePhase) else isinstance(request, api.SnapshotGet)
 
 
 def _keys_of(request: api.Request) -> list[bytes]:

@@ -137,6 +137,8 @@ class Txn(ReadView, Protocol):
     """It waits this long for a younger holder before it wounds it, unless they are deadlocked (rule K9)."""
     no_wound: bool
     """READ COMMITTED: wait for other such transactions instead of wounding them. Not to be set after a request."""
+    is_batch: bool
+    """Whether it runs independent statements of several sessions. Splitting by load takes that into account."""
     asking: int
     """The number of its unanswered lock request, or 0 if there is none."""
     newest_locked: Timestamp

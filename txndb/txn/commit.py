@@ -241,6 +241,7 @@ class Commit:
             txn.not_after,
             self._unlocked,
             self._absent,
+            txn.is_batch,
         )
         txn.seal()
         self._in_doubt = not request.token  # no lost token stops a late copy

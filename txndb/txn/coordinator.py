@@ -299,7 +299,7 @@ class Transaction(Reads, Upgrading):
     """The newest version read or overwritten (T5)."""
     newest_locked = Timestamp(0)
     not_before = Timestamp(0)
-    sealed = over = no_wound = False
+    sealed = over = no_wound = is_batch = False
     finishing: asyncio.Task[Any] | None = None
     grace_us = DEADLOCK_TIMEOUT_US
     asking = 0

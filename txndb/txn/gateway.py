@@ -38,6 +38,7 @@ class Attempt(Protocol):
     """The number of its unanswered lock request, or 0 if there is none."""
     asked_key: bytes
     """The key by which that request was routed."""
+    is_batch: bool
     over: bool
     passed: list[OptimisticPage]
     """The pages that it has read without a lock on the span."""

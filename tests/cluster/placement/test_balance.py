@@ -1,5 +1,6 @@
 """Replicas, leases and load spread, and then stay (G11)."""
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -69,16 +70,25 @@ def test_a_split_does_not_make_commits_take_two_phases(crossing):
     for _ in range(300):
         keys = [b"%05d" % rng.randrange(1000) for _ in range(12)]
         requests += [api.SnapshotGet(1, [key]) for key in keys]
-        writes = [(key, b"") for key in keys[: 1 + crossing]]
-        requests.append(api.OnePhase(None, b"", [], writes, keys[0], 0, 0, 0))
+        requests.append(commit_of(keys[: 1 + crossing]))
     assert (cut_of(requests) is None) == crossing
 
 
-def test_reads_of_many_keys_are_divided_only_where_other_nodes_can_take_them():
+def commit_of(keys, is_batch=False):
+    return api.OnePhase(None, b"", [], [(key, b"") for key in keys], keys[0], 0, 0, 0, is_batch=is_batch)
+
+
+@pytest.mark.parametrize(
+    ("request_of", "is_divided"),
+    [(partial(api.SnapshotGet, 1), True), (partial(commit_of, is_batch=True), True), (commit_of, False)],
+    ids=["reads", "batches", "transactions"],
+)
+def test_batches_are_divided_only_where_other_nodes_can_take_them(request_of, is_divided):
     rng = Random(1)
-    requests = [api.SnapshotGet(1, [b"%05d" % rng.randrange(1000) for _ in range(6)]) for _ in range(900)]
+    requests = [request_of([b"%05d" % rng.randrange(1000) for _ in range(6)]) for _ in range(900)]
     assert cut_of(requests) is None
-    assert b"00400" < cut_of(requests, spreads_reads=True) < b"00600"
+    cut = cut_of(requests, divides_batches=True)
+    assert b"00400" < cut < b"00600" if is_divided else cut is None
 
 
 @pytest.mark.parametrize("seed", range(10))

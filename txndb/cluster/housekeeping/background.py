@@ -55,6 +55,7 @@ class BackgroundTasks:
         self._clock_watch = ClockWatch(node.env, node.clock)
         self.heard_us = self._clock_watch.heard_us
         self._comparing = False
+        self._flush_count = 0
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
         self._asked_us = 0
@@ -93,7 +94,9 @@ class BackgroundTasks:
         store = self._node.store
         store.tick()
         self._node.calls.sweep()
-        store.attest_when_idle()
+        if store.flush_count == self._flush_count:  # under load, each flush attests the one before
+            store.attest_when_idle()
+        self._flush_count = store.flush_count
         if not store.compactions and store.engine.needs_flush():
             self._compact()  # before the engine would sync all of it by itself, on the event loop
         self.index.on_tick()

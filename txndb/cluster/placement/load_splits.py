@@ -64,7 +64,7 @@ class LoadSplitter:
 
     async def _find_split_key(self, holder: Leaseholder) -> bytes | None:
         has_other_nodes = len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
-        holder.meter.begin_sampling(spreads_reads=has_other_nodes)
+        holder.meter.begin_sampling(divides_batches=has_other_nodes)
         await asyncio.sleep(SAMPLING_S)
         cut = holder.meter.cut()
         still = 0 < self._node.policy.settings.range_split_load < holder.meter.load

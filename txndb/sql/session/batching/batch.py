@@ -23,6 +23,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.services import SqlServices
 from txndb.txn.api import Lock, Txn
+from txndb.versions import Since
 
 ATTEMPTS_MAX: Final = 3
 """A member whose batches have failed this often runs alone."""
@@ -191,6 +192,7 @@ class WriteBatch(Batch):
         assert block.txn is not None
         self._txn: Txn = block.txn
         self._txn.no_wound = members[0].no_wound
+        self._txn.is_batch = len(members) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
         self._values: dict[bytes, bytes | None] = {}
         """The values of the keys that were read, after the writes of the members that have finished."""
         self._locks: dict[bytes, Lock] = {}
