@@ -34,28 +34,40 @@ class Deadlocks:
         self._locks = locks
         self._out = out
 
-    def on_wait(self, entry: LockEntry, now_us: int) -> None:
-        """A request of the entry was queued. Start its grace, and break the cycles that it closes here."""
-        locks = self._locks
+    def on_wait(self, entry: LockEntry, now_us: int) -> int:
+        """A request of the entry was queued. Start its grace, and break the cycles that it closes here. Returns when to
+        call `on_time`, or 0."""
+        locks, due_us = self._locks, 0
         for waiter in locks.waiters_of(entry):
-            if not waiter.since_us:
-                waiter.since_us, waiter.probe_us = now_us, now_us + min(PROBE_US_MIN, waiter.grace_us)
+            if waiter.grace_us and not waiter.since_us:
+                waiter.since_us = now_us
+                due_us = self._schedule(waiter, now_us, any(map(entry.may_wound, locks.holders(waiter))))
         if entry.points or entry.spans:
             reached = self._reached_from(entry)
             if entry in reached:
                 for waiter in [one for one in locks.queue if one.entry in reached]:
                     self._examine(waiter, may_probe=False)
+        return due_us
+
+    @staticmethod
+    def _schedule(waiter: Waiter, now_us: int, spares: bool) -> int:
+        """Set when a waiter is next examined. Those that spare no holder, as most in the queue of a hot row, share one
+        timer."""
+        if spares:
+            due_us = now_us + min(max(now_us - waiter.since_us, PROBE_US_MIN), PROBE_US_MAX)
+        else:
+            due_us = now_us - now_us % PROBE_US_MAX + PROBE_US_MAX
+        waiter.probe_us = min(due_us, waiter.since_us + waiter.grace_us)
+        return waiter.probe_us
 
     def on_time(self, now_us: int) -> int:
         """End graces, and send the probes that are due. Returns when to call again, or 0."""
         locks, expired = self._locks, False
         for waiter in [one for one in locks.queue if one.grace_us and one.probe_us <= now_us]:
-            waited_us = now_us - waiter.since_us
-            if waited_us >= waiter.grace_us:
+            if now_us - waiter.since_us >= waiter.grace_us:
                 waiter.grace_us, expired = 0, True
             else:
-                waiter.probe_us = now_us + min(waited_us, PROBE_US_MAX, waiter.grace_us - waited_us)
-                self._examine(waiter, may_probe=True)
+                self._schedule(waiter, now_us, self._examine(waiter, may_probe=True))
         if expired:
             locks.pump()
         due_us = min([one.probe_us for one in locks.queue if one.grace_us], default=0)
@@ -76,16 +88,20 @@ class Deadlocks:
         else:
             self._send(probe.origin, probe.holder, list(reached), probe.seen)
 
-    def _examine(self, waiter: Waiter, *, may_probe: bool) -> None:
-        """Wound the younger holders from which the waits lead back to this waiter, and probe the others."""
-        entry = waiter.entry
+    def _examine(self, waiter: Waiter, *, may_probe: bool) -> bool:
+        """Wound the younger holders from which the waits lead back to this waiter, and probe the others. Returns
+        whether there are any others."""
+        entry, spares = waiter.entry, False
         for holder, key in self._locks.holders(waiter).items():
             if entry.may_wound(holder):
                 reached = self._reached_from(holder)
                 if entry in reached:
                     self._wound(waiter, holder, key)
-                elif may_probe:
+                    continue
+                spares = True
+                if may_probe:
                     self._send(entry.txn, holder.attempt, [holder, *reached], ())
+        return spares
 
     def _wound(self, waiter: Waiter, holder: LockEntry, key: bytes) -> None:
         locks = self._locks

@@ -56,7 +56,7 @@ from txndb.ranges.command import (
     SettleCommand,
     SplitCommand,
 )
-from txndb.ranges.deadlocks import PROBE_US_MIN, Deadlocks
+from txndb.ranges.deadlocks import Deadlocks
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.handover import encode_handover
 from txndb.ranges.lockitems import (
@@ -451,7 +451,8 @@ class Leaseholder:
             for waiter in overdue:
                 self._answer(waiter.handle[0], self._lock_timeout(waiter))
             # An earlier copy of the request may have been proposed. Only the gateway knows what that means.
-            self._answer_all(late, self._redirect(unknown=True))
+            if late:
+                self._answer_all(late, self._redirect(unknown=True))
             self._drain_locks()
         self._waits.wake_for_bounds(now_us)
 
@@ -662,11 +663,9 @@ class Leaseholder:
         due_us = now_us + request.wait_us if request.wait_us else 0
         if self.locks.acquire(entry, items, (handle, request), due_us, request.grace_us):
             return True
-        if request.grace_us:
-            self._waits.look_at(now_us + min(PROBE_US_MIN, request.grace_us))
-        if due_us:
-            self._waits.look_at(due_us)
-        self._deadlocks.on_wait(entry, now_us)
+        for look_us in (self._deadlocks.on_wait(entry, now_us), due_us):
+            if look_us:
+                self._waits.look_at(look_us)
         return False
 
     def _on_scan(self, request: api.Scan, handle: Handle) -> api.Response | None:

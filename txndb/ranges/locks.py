@@ -343,7 +343,13 @@ class LockTable:
 
     def holders(self, request: Waiter) -> dict[LockEntry, bytes]:
         """Return the other entries whose locks conflict with the request, each with a contended key."""
-        found = dict(self._holders(request))
+        key, end, _ = request.items[0]
+        if (
+            len(request.items) == 1 and end is None and key in self._points.exclusive
+        ):  # it has no other holder
+            found = {self._points.exclusive[key]: key}
+        else:
+            found = dict(self._holders(request))
         found.pop(request.entry, None)
         return found
 
@@ -509,7 +515,7 @@ class LockTable:
                     ):  # it may have been removed with another waiter
                         self._remove(entry)
             self.pump()
-        return over, min((w.due_us for w in self.queue if w.due_us), default=0)
+        return over, min([w.due_us for w in self.queue if w.due_us], default=0)
 
     def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
         """Whether a request would wait for a running transaction, or wound one. A transaction that is committing does
