@@ -113,6 +113,10 @@ class FakeSession:
     def attach(self, connection, on_end) -> None:
         self.client = connection.client
 
+    @property
+    def settings_version(self):
+        return tuple(self.parameters.values())
+
     in_transaction = True  # so nothing takes the short path
 
     def prepare_cached(self, sql, param_oids) -> None:

@@ -180,6 +180,7 @@ _FLUSH: Final = Flush()
 _COPY_DONE: Final = CopyDone()
 _TERMINATE: Final = Terminate()
 _FUNCTION_CALL: Final = FunctionCall()
+_USUAL_FORMATS: Final = {b"\0\0": (), b"\0\1\0\0": (TEXT,), b"\0\1\0\1": (BINARY,)}
 _RUN_PORTAL: Final[list[FrontendMessage | Malformed]] = [Describe("P", ""), Execute("", 0), _SYNC]
 _RUN_PORTAL_BYTES: Final = b"D\0\0\0\6P\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\4"
 """Most clients end each statement with these messages, so they are not decoded each time."""
@@ -219,12 +220,16 @@ def _formats(data: bytes, at: int) -> tuple[tuple[int, ...], int]:
 
 
 def _bind(data: bytes, at: int, stop: int) -> FrontendMessage:
-    portal, at = cstring(data, at, stop)
-    statement, at = cstring(data, at, stop)
-    param_formats, at = _formats(data, at)
+    """Decode Bind, which comes with nearly every statement. The usual formats are recognized without a call."""
+    middle = data.index(0, at, stop)
+    end = data.index(0, middle + 1, stop)
+    portal, statement = data[at:middle].decode(), data[middle + 1 : end].decode()
+    param_formats, at = ((), end + 3) if data[end + 1 : end + 3] == b"\0\0" else _formats(data, end + 1)
     params, at = read_values(data, at, stop)
-    result_formats, at = _formats(data, at)
-    must_end(at, stop)
+    result_formats = _USUAL_FORMATS.get(data[at:stop])
+    if result_formats is None:
+        result_formats, at = _formats(data, at)
+        must_end(at, stop)
     return Bind(portal, statement, param_formats, params, result_formats)
 
 

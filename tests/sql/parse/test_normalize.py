@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+import re
 from decimal import Decimal
 from typing import Any
 
@@ -10,6 +12,7 @@ import pytest
 
 from tests.sql.parse.corpus import captured_statements, catalog_queries
 from txndb.sql.parse import Normalized, ast, normalize, parse
+from txndb.sql.parse.normalize import _normalize
 from txndb.sql.parse.precedence import number
 
 
@@ -148,3 +151,20 @@ def test_the_corpus_means_the_same() -> None:
 )
 def test_statements_mean_the_same(sql: str) -> None:
     same_meaning(sql)
+
+
+def test_a_statement_with_other_constants_is_normalized_as_if_it_were_new() -> None:
+    rng = random.Random(1)
+    others = ("1", "7", "2147483648", "3000000000", "1.50", "''", "'it''s'", "' into '", "'*/ 2'", "'\n'")
+    forms = (
+        "SELECT a1, 2 FROM t WHERE b = 3 AND c = 'x' ORDER BY 1 LIMIT 5",
+        "SELECT 'a', /* 'b' 4 */ \"c 5\" FROM t -- 6\n WHERE d IN (1, 2.5, 1e3, .5) LIMIT /* x */ 9 OFFSET 2",
+        "INSERT INTO t VALUES (1, 'a', date '2020-01-01', E'\\n', $1, 'b'::varchar(3))",
+        "UPDATE t SET a = a + 1, b = 'x' WHERE k = -2 AND 'c' BETWEEN d AND 5 RETURNING round(a, 2)",
+        "SELECT a + 1, count(*) FROM t WHERE b = 2 GROUP BY a + 1",
+    )
+    for _ in range(3000):
+        sql = re.sub(
+            r"'[^']*'|\d+", lambda m: rng.choice((m[0], m[0], m[0], rng.choice(others))), rng.choice(forms)
+        )
+        assert normalize(sql) == _normalize(sql), sql

@@ -51,6 +51,7 @@ from txndb.server.pg.startup import (
     too_many_clients,
     tune_socket,
 )
+from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import GoneError, PgStream
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.session.api import Notice
@@ -85,17 +86,6 @@ class Server(Protocol):
     def cancel(self, process_id: int, secret: int) -> None: ...
 
 
-class _Statement:
-    """The connection's record of a prepared statement."""
-
-    __slots__ = ("prepared", "reads_names", "sql")
-
-    def __init__(self, sql: str, prepared: WirePrepared, reads_names: bool) -> None:
-        self.sql = sql
-        self.prepared = prepared
-        self.reads_names = reads_names
-
-
 class PgConnection:
     """Answers the messages of one client socket, as the module's docstring specifies. The server is its only owner."""
 
@@ -109,8 +99,8 @@ class PgConnection:
         self._request_pending = False
         """Whether the client has sent a request since the last ReadyForQuery."""
         self._session: WireSession | None = None
-        self._statements: dict[str, _Statement] = {}
-        self._portals: dict[str, tuple[_Statement, tuple[int, ...]]] = {}
+        self._statements: dict[str, Statement] = {}
+        self._portals: dict[str, tuple[Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
         self._terminated = False
@@ -154,11 +144,13 @@ class PgConnection:
             queue.popleft()
         return self._short_path.submit()
 
-    def _finish_short_path(self, body: bytes, error: Exception | None) -> None:
+    def _finish_short_path(self, answer: bytes | Exception) -> None:
         assert self._session is not None
-        if self._session.notices and error is None:
+        if not isinstance(answer, bytes):
+            answer = error_response(self._statement_error(answer))
+        elif self._session.notices:
             self._send_notices()
-        self._out.append(body if error is None else error_response(self._statement_error(error)))
+        self._out.append(answer)
         self._send_ready()
 
     def _on_startup_timeout(self) -> None:
@@ -349,7 +341,7 @@ class PgConnection:
                 turn = 0
                 await asyncio.sleep(0)
                 continue
-            if not self._was_declined and self._take_short_path():
+            if not (self._was_declined or self._portals) and self._take_short_path():
                 await stream.wait_for_release()
                 if stream.writing_paused:
                     await stream.drain()
@@ -415,8 +407,7 @@ class PgConnection:
         self._add_statement(message, prepared)
 
     def _add_statement(self, message: frontend.Parse, prepared: WirePrepared) -> None:
-        reads_names = self._server.codecs.any_reads_names(prepared.param_oids)
-        self._statements[message.name] = _Statement(message.sql, prepared, reads_names)
+        self._statements[message.name] = Statement(message.sql, prepared, self._server.codecs)
         self._out.append(backend.PARSE_COMPLETE)
 
     def _on_bind(self, message: frontend.Bind) -> Awaitable[None] | None:
@@ -441,9 +432,7 @@ class PgConnection:
             raise sql_error(
                 "26000", named if message.statement else "unnamed prepared statement does not exist"
             )
-        oids = statement.prepared.param_oids
-        params = self._server.codecs.parameters(oids, message.param_formats, message.params, session)
-        session.bind(message.portal, message.statement, params)
+        session.bind(message.portal, message.statement, statement.parameters(message, session))
         self._portals[message.portal] = (statement, message.result_formats)
         self._out.append(backend.BIND_COMPLETE)
 
@@ -458,11 +447,7 @@ class PgConnection:
             )
         if found is None:
             raise sql_error("34000", f'portal "{name}" does not exist')
-        statement, formats = found
-        columns = statement.prepared.columns
-        if columns is None:
-            return None
-        return self._server.codecs.shape(statement.sql, columns, formats, self._session)
+        return found[0].shape(found[1], self._session)
 
     def _on_describe(self, message: frontend.Describe) -> None:
         assert self._session is not None
@@ -475,11 +460,8 @@ class PgConnection:
             text = f'prepared statement "{message.name}" does not exist'
             raise sql_error("26000", text)
         self._out.append(backend.parameter_description(statement.prepared.param_oids))
-        columns = statement.prepared.columns
-        if columns is None:
-            self._out.append(backend.NO_DATA)
-        else:
-            self._out.append(self._server.codecs.shape(statement.sql, columns, (), self._session).description)
+        shape = statement.shape((), self._session)
+        self._out.append(backend.NO_DATA if shape is None else shape.description)
 
     async def _on_execute(self, message: frontend.Execute) -> None:
         assert self._session is not None
@@ -514,9 +496,16 @@ class PgConnection:
     def _on_flush(self, message: frontend.Flush) -> None:
         self.stream.flush()
 
-    async def _on_sync(self, message: frontend.Sync) -> None:
+    def _on_sync(self, message: frontend.Sync) -> Awaitable[None] | None:
         assert self._session is not None
         self._skipping = False
+        if self._session.status == "I":
+            return self._end_batch()
+        self._send_ready()
+        return None
+
+    async def _end_batch(self) -> None:
+        assert self._session is not None
         try:
             await self._session.sync()
         except Exception as error:  # noqa: BLE001 - see invariant 6
@@ -531,9 +520,9 @@ class PgConnection:
             self._send_notices()
         if session.parameters != self._reported:
             self._report_parameters()
-        if session.status == "I" and self._portals:
-            self._portals.clear()
         status = session.status
+        if self._portals and status == "I":
+            self._portals.clear()
         if session.inbox.waiting and status == "I":
             self._send_notifications()
         self._request_pending = False

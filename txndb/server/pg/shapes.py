@@ -30,9 +30,10 @@ _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, V
 class Shape:
     """The RowDescription and the row encoder for one list of columns and formats."""
 
-    __slots__ = ("_encode", "description")
+    __slots__ = ("_encode", "description", "reads_names")
 
-    def __init__(self, description: bytes, encode: backend.RowsEncoder) -> None:
+    def __init__(self, description: bytes, encode: backend.RowsEncoder, reads_names: bool) -> None:
+        self.reads_names = reads_names
         self.description = description
         self._encode = encode
 
@@ -97,7 +98,7 @@ class CodecCache:
         shape = entry.shapes.get(key)
         if shape is None:
             shape = self._make(columns, formats, session)
-            if not self.any_reads_names(column.type_oid for column in columns):
+            if not shape.reads_names:
                 if len(entry.shapes) >= CACHE_ENTRIES_MAX:
                     entry.shapes.clear()
                 entry.shapes[key] = shape
@@ -120,17 +121,18 @@ class CodecCache:
                 encoder_for(encoding, encoder) if is_text(c.type_oid, code) else encoder
                 for c, code, encoder in zip(columns, wide, encoders, strict=True)
             ]
-        return Shape(backend.row_description(described), backend.row_encoder(encoders))
+        reads_names = self.any_reads_names(column.type_oid for column in columns)
+        return Shape(backend.row_description(described), backend.row_encoder(encoders), reads_names)
 
-    def parameters(
-        self, oids: Sequence[int], formats: tuple[int, ...], raw: list[bytes | None], session: WireSession
-    ) -> list[Any]:
-        """Decode the parameters of a Bind."""
-        if len(raw) != len(oids):
-            text = f"bind message supplies {len(raw)} parameters, but prepared statement requires {len(oids)}"
+    def decoders(
+        self, oids: Sequence[int], formats: tuple[int, ...], count: int, session: WireSession
+    ) -> tuple[Decoder, ...]:
+        """Return the decoders for a Bind with `count` parameters."""
+        if count != len(oids):
+            text = f"bind message supplies {count} parameters, but prepared statement requires {len(oids)}"
             raise ProtocolError(text)
-        if not raw:
-            return []
+        if not count:
+            return ()
         parameters = session.parameters
         time_zone, client_encoding = parameters["TimeZone"], parameters["client_encoding"]
         key = (tuple(oids), formats, time_zone, client_encoding, getattr(session.env, "styles", None))
@@ -152,4 +154,4 @@ class CodecCache:
                 if len(self._decoders) >= CACHE_ENTRIES_MAX:
                     self._decoders.clear()
                 self._decoders[key] = decoders
-        return [None if value is None else decode(value) for decode, value in zip(decoders, raw, strict=True)]
+        return decoders

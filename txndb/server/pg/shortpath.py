@@ -6,15 +6,19 @@ The statement's messages stay in the queue until it has an outcome. If it has to
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from txndb.pgwire import backend, frontend
 from txndb.server.pg.contract import WireResult, WireSession
 from txndb.server.pg.shapes import CodecCache, Shape
+from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
+
+log = logging.getLogger(__name__)
 
 
 class ShortPath:
@@ -25,8 +29,8 @@ class ShortPath:
         stream: PgStream,
         session: WireSession,
         codecs: CodecCache,
-        statements: Mapping[str, Any],
-        finish: Callable[[bytes, Exception | None], None],
+        statements: Mapping[str, Statement],
+        finish: Callable[[bytes | Exception], None],
     ) -> None:
         self._stream = stream
         self._session = session
@@ -34,7 +38,6 @@ class ShortPath:
         self._statements = statements
         self._finish = finish
         self._sql = ""
-        self._formats: tuple[int, ...] = ()
         self._message_count = 0
         """The statement is one Query, or Bind, Execute and Sync, with or without a Describe."""
         self._max_rows = 0
@@ -46,7 +49,7 @@ class ShortPath:
         if type(first) is frontend.Bind:
             started = self._submit_bind(first)
         elif type(first) is frontend.Query:
-            self._sql, self._formats, self._message_count, self._max_rows = first.sql, (), 1, 0
+            self._sql, self._message_count, self._max_rows = first.sql, 1, 0
             started = self._session.can_batch_query(first.sql) and self._session.submit((), self._on_done)
         else:
             return False
@@ -68,49 +71,43 @@ class ShortPath:
             return False
         if not session.can_batch(bind.statement):
             return False
-        prepared = statement.prepared
-        self._sql, self._formats = statement.sql, bind.result_formats
         self._message_count, self._max_rows = count, execute.max_rows
         try:
-            params = self._codecs.parameters(prepared.param_oids, bind.param_formats, bind.params, session)
-            self._shape = self._shape_of(prepared.columns)
+            params = statement.parameters(bind, session)
+            self._shape = statement.shape(bind.result_formats, session)
         except Exception:  # noqa: BLE001 - the task meets the same error, and reports it
             return False
         return session.submit(params, self._on_done)
 
-    def _shape_of(self, columns: Any) -> Shape | None:
-        return (
-            None if columns is None else self._codecs.shape(self._sql, columns, self._formats, self._session)
-        )
-
     def _on_done(self, outcome: WireResult | Exception | None) -> None:
-        stream, count = self._stream, self._message_count
+        """Answer the statement. This runs in its batch's task, which no failure here may disturb."""
         if outcome is None:
-            stream.release(0)
+            self._stream.release(0)
             return
-        body, error = b"", None
+        out, count = self._stream.out, self._message_count
         if count > 1:
-            stream.out.append(backend.BIND_COMPLETE)
+            out.append(backend.BIND_COMPLETE)
             if count == 4:
-                stream.out.append(backend.NO_DATA if self._shape is None else self._shape.description)
-        if isinstance(outcome, Exception):
-            error = outcome
-        else:
-            try:
-                body = self._encode(outcome)
-            except Exception as failure:  # noqa: BLE001 - it fails the statement, and no other of its batch
-                error = failure
-        self._finish(body, error)
-        stream.release(count)
+                out.append(backend.NO_DATA if self._shape is None else self._shape.description)
+        try:
+            answer = outcome if isinstance(outcome, Exception) else self._encode(outcome)
+        except Exception as error:  # noqa: BLE001 - it fails the statement
+            answer = error
+        try:
+            self._finish(answer)
+        except Exception:
+            log.exception("an answer could not be sent")
+            self._stream.hang_up()
+        self._stream.release(count)
 
     def _encode(self, result: WireResult) -> bytes:
-        is_query = self._message_count == 1
-        shape, rows = self._shape_of(result.columns) if is_query else self._shape, result.rows
-        if shape is None:
+        shape, rows = self._shape, result.rows
+        if result.columns is None:
             return backend.command_complete(result.tag)
+        if self._message_count == 1:
+            shape = self._codecs.shape(self._sql, result.columns, (), self._session)
+            self._stream.out.append(shape.description)
+        assert shape is not None
         if 0 < self._max_rows < len(rows):
             return shape.encode(rows[: self._max_rows]) + backend.PORTAL_SUSPENDED
-        body = shape.encode(rows) + backend.command_complete(result.tag)
-        if is_query:
-            self._stream.out.append(shape.description)
-        return body
+        return shape.encode(rows) + backend.command_complete(result.tag)

@@ -160,7 +160,10 @@ class Catalog:
 
     def name_types(self, *earlier: Catalog) -> None:
         """Make the running task call users' types by their names here, and dropped ones by those in `earlier`."""
-        USER_TYPE_OWNERS.set((self.descriptors, *[catalog.descriptors for catalog in earlier]))
+        if earlier:
+            USER_TYPE_OWNERS.set((self.descriptors, *[catalog.descriptors for catalog in earlier]))
+        elif len(owners := USER_TYPE_OWNERS.get()) != 1 or owners[0] is not self.descriptors:
+            USER_TYPE_OWNERS.set((self.descriptors,))
 
     # --- by name and id
 

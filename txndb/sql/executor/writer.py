@@ -78,6 +78,15 @@ class Constraints:
         if generated:
             self.generate = batch_assign(Codegen(layout, params), generated, codec.width)
 
+    def surely_hold(self, rows: Rows) -> bool:
+        """Whether a single row meets all constraints, if that takes no expression."""
+        if len(rows) != 1 or self.checks or self._policies:
+            return False
+        for position, _ in self.not_null:  # noqa: SIM110 - a generator would cost more than the test
+            if rows[0][position] is None:
+                return False
+        return True
+
     async def first_violation(
         self, rows: Rows, x: ExecContext, event: str = ""
     ) -> tuple[int, SqlError] | None:
@@ -201,9 +210,11 @@ class RowWriter:
         key_of, secondary = codec.key_of, codec.secondary
         keys: list[bytes] = []
         entries: list[list[Write]] = []
-        async for piece in in_turns(len(rows)):
-            part = rows if len(piece) == len(rows) else rows[piece.start : piece.stop]
-            keys += [key_of(row) for row in part]
+        for first in range(0, len(rows), CHANGED_AT_ONCE):
+            if first:
+                await asyncio.sleep(0)
+            part = rows[first : first + CHANGED_AT_ONCE]
+            keys += map(key_of, part)
             if secondary:
                 entries += [[codec.entry(c, row) for c in secondary] for row in part]
         await self._check_absent(txn, rows, keys, entries)
@@ -215,17 +226,19 @@ class RowWriter:
                 for row, of_row in zip(rows, entries, strict=True)
             ]
         encode = codec.encode
-        async for piece in in_turns(len(rows)):
-            for i in piece:
-                key, value = keys[i], encode(rows[i])
-                if len(value) > ROW_BYTES_MAX or len(key) > KEY_BYTES_MAX:
-                    size_check(key, value)
+        for i, key in enumerate(keys):
+            if i and not i % CHANGED_AT_ONCE:
+                await asyncio.sleep(0)
+            value = encode(rows[i])
+            if len(value) > ROW_BYTES_MAX or len(key) > KEY_BYTES_MAX:
+                size_check(key, value)
+            txn.put(key, value)
+        for i, of_row in enumerate(entries):
+            if i and not i % CHANGED_AT_ONCE:
+                await asyncio.sleep(0)
+            for key, value in of_row:
+                size_check(key, value)
                 txn.put(key, value)
-        async for piece in in_turns(len(entries)):
-            for i in piece:
-                for key, value in entries[i]:
-                    size_check(key, value)
-                    txn.put(key, value)
         if codec.derived:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
@@ -275,12 +288,13 @@ class RowWriter:
         if in_place:
             txn = txn_of(x)
             key_of, encode = self.codec.key_of, self.codec.encode
-            async for piece in in_turns(len(new)):
-                for row in new[piece.start : piece.stop]:
-                    value = encode(row)
-                    if len(value) > ROW_BYTES_MAX:
-                        size_check(b"", value)
-                    txn.put(key_of(row), value)
+            for i, row in enumerate(new):
+                if i and not i % CHANGED_AT_ONCE:
+                    await asyncio.sleep(0)
+                value = encode(row)
+                if len(value) > ROW_BYTES_MAX:
+                    size_check(b"", value)
+                txn.put(key_of(row), value)
         else:
             await replace_rows(self.codec, txn_of(x), old, new)
         self.queue_after_checks(x, old, new)

@@ -3,7 +3,7 @@
 `normalize("SELECT a FROM t WHERE b = 7")` is `SELECT a FROM t WHERE b = $1` and the constant 7: statements that differ
 only in such constants share a plan, and a hot one is never parsed twice. The scan is one regular expression over the
 text; it knows clauses, not grammar, and skips any constant that it is unsure about. Leaving a constant in place is
-always correct, only slower.
+always correct, only slower. Statements that differ only in lifted constants are scanned once (`_Template`).
 
 Invariants
  1. The normalised statement means what the statement means, with the values bound: a constant is lifted only where
@@ -273,6 +273,72 @@ _MAKES_TABLE: Final = re.compile(r"\s*SELECT\b.*?\bINTO\b", re.IGNORECASE | re.D
 
 def normalize(sql: str) -> Normalized:
     """`sql` with its constants lifted; unchanged if there are none or the text is not one plain statement."""
+    if len(sql) > TEMPLATE_CHARS_MAX:
+        return _normalize(sql)
+    pieces = _CONSTANT.split(sql)
+    form = tuple(pieces[::2])
+    literals = _constants(pieces)
+    known = _TEMPLATES.get(form)
+    if (
+        known is not None
+        and (found := known.filled(pieces, literals)) is not None
+        and not _MAKES_TABLE.match(sql)
+    ):
+        return found
+    found = _normalize(sql)
+    if found.literals and set(found.literals) <= set(literals):
+        if len(_TEMPLATES) >= TEMPLATES_MAX:
+            _TEMPLATES.clear()
+        _TEMPLATES[form] = _Template(found, pieces, literals)
+    return found
+
+
+_CONSTANT: Final = re.compile(r"(?=['0-9])('[^']*(?:''[^']*)*'|(?<![\w$.])[0-9]+(?:\.[0-9]+)?(?![\w$.]))")
+TEMPLATE_CHARS_MAX: Final = 2048
+TEMPLATES_MAX: Final = 512
+
+
+def _constants(pieces: list[str]) -> list[Lifted]:
+    """Return what looks like a constant in a text that `_CONSTANT` has split."""
+    found, end = [], 0
+    for at in range(1, len(pieces), 2):
+        text, start = pieces[at], end + len(pieces[at - 1])
+        end = start + len(text)
+        kind, value = ("unknown", text[1:-1].replace("''", "'")) if text[0] == "'" else _number(text)
+        found.append(Lifted(kind, value, start + 1, end))
+    return found
+
+
+class _Template:
+    """The scan of a statement, which holds for all that differ from it only in the values of its lifted constants."""
+
+    def __init__(self, example: Normalized, pieces: list[str], constants: list[Lifted]) -> None:
+        self._example = example
+        self._expected = [
+            (one.kind, "") if one in example.literals else ("", text)
+            for one, text in zip(constants, pieces[1::2], strict=True)
+        ]
+        """For each constant, its kind if it is lifted, and otherwise its text."""
+
+    def filled(self, pieces: list[str], constants: list[Lifted]) -> Normalized | None:
+        lifted = []
+        for at, (kind, text) in enumerate(self._expected):
+            if not kind:
+                if text != pieces[2 * at + 1]:
+                    return None
+            elif kind == constants[at].kind and not (
+                pieces[2 * at + 1] == "1" and "limit" in pieces[2 * at].lower()
+            ):
+                lifted.append(constants[at])
+            else:
+                return None
+        return Normalized(self._example.text, self._example.first, tuple(lifted))
+
+
+_TEMPLATES: Final[dict[tuple[str, ...], _Template]] = {}
+
+
+def _normalize(sql: str) -> Normalized:
     check_length(sql)
     scan = _Scan(sql)
     if not scan.run() or not scan.lifted or _MAKES_TABLE.match(sql):

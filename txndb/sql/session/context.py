@@ -78,6 +78,8 @@ class SessionContext:
         self.may_batch = False
         """Whether the settings allow autocommit statements to join batches."""
         self._tracking = self.functions.catalog
+        self.settings_version = 0
+        """This rises whenever a setting changes."""
         self.take_settings()
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
@@ -101,6 +103,7 @@ class SessionContext:
     def take_settings(self) -> None:
         """Refresh the values that are derived from settings."""
         settings = self.settings
+        self.settings_version += 1
         self.parameters |= settings.reported()
         self.parameters["server_version"] = self.services.server_version
         self.identity.take_settings()

@@ -118,6 +118,11 @@ class Session:
         return self.transactions.current is not None
 
     @property
+    def settings_version(self) -> int:
+        """A number that changes whenever a setting does."""
+        return self.context.settings_version
+
+    @property
     def process_id(self) -> int:
         """The backend process id, which identifies the session to functions and other sessions."""
         return self.context.info.backend_pid

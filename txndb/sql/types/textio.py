@@ -19,6 +19,9 @@ from txndb.sql.types.core import (
     DATE,
     FLOAT4,
     FLOAT8,
+    INT2,
+    INT4,
+    INT8,
     INTERVAL,
     MULTIRANGES,
     RANGE_ELEMENTS,
@@ -232,6 +235,10 @@ _ENCODERS: Final[dict[int, Callable[[Any], bytes]]] = {
 }
 
 
+_SAFE_DIGITS: Final = {INT2.oid: 4, INT4.oid: 9, INT8.oid: 18}
+"""Every number with this many digits fits the type."""
+
+
 def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[Any], bytes]:
     """Value to the bytes of the text format. Not for NULL."""
     found = _ENCODERS.get(sql_type.oid)
@@ -258,4 +265,6 @@ def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
             text = decode_utf8(data)  # raises
         return parser(text, ctx)
 
+    if digits := _SAFE_DIGITS.get(sql_type.oid):
+        return lambda data: int(data) if len(data) <= digits and data.isdigit() else decode(data)
     return decode

@@ -93,7 +93,7 @@ class ResultRelation:
         The caller checks the unique keys of those rows before it raises, because their errors come first."""
         if self.constraints.generate is not None:
             rows = await x.map(self.constraints.generate, rows)
-        bad = await self.constraints.first_violation(rows, x)
+        bad = None if self.constraints.surely_hold(rows) else await self.constraints.first_violation(rows, x)
         if bad is None:
             return rows, None
         at, error = bad

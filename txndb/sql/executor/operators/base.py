@@ -118,11 +118,13 @@ class Project(Operator):
         return self.input.streams
 
     async def collect(self, x: ExecContext) -> Rows:
-        if self.streams:
+        if self.input.streams:
             return await super().collect(x)
         rows = await self.input.collect(x)
-        made: Rows = await (x.call if len(rows) <= PAUSE_ROWS else x.map)(self.make, rows)
-        return made
+        if len(rows) > PAUSE_ROWS:
+            return await x.map(self.make, rows)
+        x.work.rows += len(rows)
+        return self.make(rows, x.params, x.env)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         async for batch in self.input.batches(x):

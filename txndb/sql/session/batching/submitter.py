@@ -49,9 +49,13 @@ class Submitter:
             or (catalog := services.leases.current_catalog()) is None
         ):
             return False
-        found = self._planner.valid_plan(catalog, source)
-        if found is None or not found.is_by_key or not source.fits(columns_of(found)):
-            return False
+        known = source.batch_plan
+        if known is None or known[0] is not catalog.stamp or known[1] != context.settings_version:
+            plan = self._planner.valid_plan(catalog, source)
+            if plan is None or not plan.is_by_key or not source.fits(columns_of(plan)):
+                return False
+            known = source.batch_plan = catalog.stamp, context.settings_version, plan
+        found = known[2]
         if not found.read_only and (
             context.reads_only
             or transactions.queries.cursors

@@ -61,6 +61,8 @@ class Source(msgspec.Struct, eq=False):
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
     explainer: Explainer | None = None
+    batch_plan: tuple[object, int, Executable] | None = None
+    """The stamp of a catalog, a version of the session's settings, and the plan for batches under both."""
 
     def values(self, found: Executable, params: Sequence[object], env: types.EvalContext) -> Sequence[Any]:
         """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred

@@ -1,0 +1,58 @@
+"""A connection's record of a prepared statement, with the codecs of its last Bind. Most Binds repeat their formats."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from txndb.pgwire import frontend
+from txndb.server.pg.contract import Decoder, WirePrepared, WireSession
+from txndb.server.pg.shapes import CodecCache, Shape
+
+
+class Statement:
+    """A prepared statement. Its codecs stay valid until the session's settings change."""
+
+    __slots__ = (
+        "_codecs",
+        "_decoders",
+        "_decoders_key",
+        "_shape",
+        "_shape_key",
+        "prepared",
+        "reads_names",
+        "sql",
+    )
+
+    def __init__(self, sql: str, prepared: WirePrepared, codecs: CodecCache) -> None:
+        self.sql = sql
+        self.prepared = prepared
+        self.reads_names = codecs.any_reads_names(prepared.param_oids)
+        """Whether a parameter is written with names of the catalog, as an enum is."""
+        self._codecs = codecs
+        self._decoders: tuple[Decoder, ...] = ()
+        self._shape: Shape | None = None
+        self._decoders_key: object = None
+        self._shape_key: object = None
+
+    def parameters(self, bind: frontend.Bind, session: WireSession) -> list[Any]:
+        """Decode the parameters of a Bind."""
+        raw = bind.params
+        key = bind.param_formats, len(raw), session.settings_version
+        if key != self._decoders_key or self.reads_names:
+            self._decoders = self._codecs.decoders(self.prepared.param_oids, key[0], len(raw), session)
+            self._decoders_key = key
+        values = []
+        for decode, value in zip(self._decoders, raw, strict=True):
+            values.append(None if value is None else decode(value))
+        return values
+
+    def shape(self, formats: tuple[int, ...], session: WireSession) -> Shape | None:
+        """Return the shape of the result in these formats, or None if the statement returns no rows."""
+        columns = self.prepared.columns
+        if columns is None:
+            return None
+        key = formats, session.settings_version, columns
+        if key != self._shape_key:
+            self._shape = self._codecs.shape(self.sql, columns, formats, session)
+            self._shape_key = None if self._shape.reads_names else key
+        return self._shape
