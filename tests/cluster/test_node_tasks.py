@@ -19,7 +19,7 @@ from txndb.errors import (
 )
 from txndb.ids import AttemptId, NodeId, RangeId, Timestamp
 from txndb.ranges.api import TxnMeta
-from txndb.ranges.state import PreparedAttempt, PrepareRecord
+from txndb.ranges.state import ListingPrepareRecord, PreparedAttempt
 
 
 def end_a_task(error: Exception) -> StoreWorld:
@@ -61,7 +61,7 @@ def test_a_refusal_ends_the_task_only(kind: type[TxndbError]) -> None:
 def test_M7_a_split_between_a_recovery_and_its_first_step_ends_no_node() -> None:
     """It takes the keys of its right half from the very record."""
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
-    record = PreparedAttempt(PrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
+    record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
     record.add(0, [(b"b", b"1")])
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)

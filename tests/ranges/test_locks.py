@@ -58,3 +58,11 @@ def test_a_bulk_load_lets_go_of_its_locks_and_of_no_other() -> None:
     assert table.acquire(late, [(keys[0], keys[-1] + b"z", SHARED)], "late")
     assert not table.acquire(late, [(b"x", None, SHARED)], "late again")
     table.validate()
+
+
+def test_what_an_entry_holds_itself_is_not_taken() -> None:
+    table = LockTable(RangeId(1), 1)
+    entry = table.open(make_txn("a", 1), b"")
+    assert entry is not None and table.acquire(entry, [(b"k", None, EXCLUSIVE)], None)
+    assert not table.is_taken(entry, [(b"k", None, EXCLUSIVE)])
+    assert table.can_take(entry, [b"k"])
