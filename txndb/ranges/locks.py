@@ -343,11 +343,9 @@ class LockTable:
 
     def holders(self, request: Waiter) -> dict[LockEntry, bytes]:
         """Return the other entries whose locks conflict with the request, each with a contended key."""
-        key, end, _ = request.items[0]
-        if (
-            len(request.items) == 1 and end is None and key in self._points.exclusive
-        ):  # it has no other holder
-            found = {self._points.exclusive[key]: key}
+        items, exclusive = request.items, self._points.exclusive
+        if len(items) == 1 and items[0][1] is None and items[0][0] in exclusive:  # it has no other holder
+            found = {exclusive[items[0][0]]: items[0][0]}
         else:
             found = dict(self._holders(request))
         found.pop(request.entry, None)
