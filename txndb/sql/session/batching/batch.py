@@ -17,7 +17,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from txndb.errors import KeyExistsError, OutcomeUnknownError, RetryError, ShutdownError, TxndbError
+from txndb.errors import (
+    InternalError,
+    KeyExistsError,
+    OutcomeUnknownError,
+    RetryError,
+    ShutdownError,
+    TxndbError,
+)
 from txndb.sql.session.batching.member import Member, Values
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import may_run
@@ -75,7 +82,7 @@ class Batch(ABC):
                 self._fail(unknown if self._block.is_sealed else ShutdownError("the node is stopping"))
                 raise
             self._retry(alone=self._gives_up)
-        except OutcomeUnknownError as error:
+        except (OutcomeUnknownError, InternalError) as error:
             self._fail(error)
         except TxndbError as error:
             self._retry(alone=not isinstance(error, RetryError))
@@ -84,7 +91,7 @@ class Batch(ABC):
         else:
             self._task = None
             for member in self._members:
-                member.on_end(member, True)
+                member.on_end(member, member.error is None or not member.must_run_alone)
             self._queue.services.statements.count_batch(len(self._members))
             return len(self._members)
         return 0
@@ -173,8 +180,6 @@ class ReadBatch(Batch):
                 assert member.wanted is not None
                 first, at = at, at + len(member.wanted)
                 member.resume(values[first:at])
-                if member.error is not None and member.must_run_alone:
-                    self._send_alone(member)
             waiting = [member for member in waiting if member.wanted is not None]
 
     async def _commit(self) -> None:

@@ -110,7 +110,7 @@ class Member:
         x = context.batch_context(self, self.catalog)
         try:
             x.params = found.parameters(self.source.values(found, self._params, context.env))
-        except TxndbError as error:
+        except Exception as error:  # noqa: BLE001 - it concerns this member only
             self.wanted: Sequence[bytes] | None = None
             self.error = error
             return
