@@ -760,9 +760,8 @@ class NodeLeases:
         uses = lease.changes if self._node.version.in_use >= Since.CATALOG_READ_SETS else None
         since_us = self._node.env.time.monotonic_us()
         self._revoking[txn.age] = None
-        txn.grace_us = (
-            0  # a younger DDL may hold the version row and wait for this one, which no probe finds (K9)
-        )
+        # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
+        txn.grace_us = 0
         try:
             # Wait until no older user is left. Renewals continue meanwhile, as the version row is unlocked (D9).
             while uses is not None:

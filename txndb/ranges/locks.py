@@ -267,8 +267,8 @@ class LockTable:
             entry.waited = True
         else:
             self._grant(entry, missing)
-        # A holder that has passed waiters may be wounded by one whose grace is over.
-        if len(self.wounded) != wounded_before or (self.queue and not blocked):
+        # A new waiter may let the holders that block it pass, and a holder that has passed may be wounded (K9).
+        if (self.queue and (grace_us or not blocked)) or len(self.wounded) != wounded_before:
             self.pump()
         return not blocked
 

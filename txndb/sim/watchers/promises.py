@@ -273,5 +273,7 @@ class WatchedReplica(Replica):
         assert right is not None and state is not None
         born = RangeState.load(state.engine, right.range_id)
         applied = born.max_applied_ts if born is not None else Timestamp(0)
+        if born is not None:  # it may have records from this very batch
+            self._promises.parallel.on_applied(self._name, born, {})
         self._promises.on_split(self._name, self.range_id, right.range_id, self._known, applied)
         super()._on_split(leaseholder, effect)
