@@ -496,16 +496,9 @@ class PgConnection:
     def _on_flush(self, message: frontend.Flush) -> None:
         self.stream.flush()
 
-    def _on_sync(self, message: frontend.Sync) -> Awaitable[None] | None:
+    async def _on_sync(self, message: frontend.Sync) -> None:
         assert self._session is not None
         self._skipping = False
-        if self._session.status == "I":
-            return self._end_batch()
-        self._send_ready()
-        return None
-
-    async def _end_batch(self) -> None:
-        assert self._session is not None
         try:
             await self._session.sync()
         except Exception as error:  # noqa: BLE001 - see invariant 6
