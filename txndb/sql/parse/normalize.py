@@ -128,7 +128,7 @@ class _Scan:
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
-        self.intervals = "interval" in sql or "INTERVAL" in sql
+        self.intervals = "interval" in sql.lower()
         self.section = ""
         self.stack: list[str] = []
         self.before = ""
