@@ -177,3 +177,29 @@ def test_b4_each_member_keeps_its_role_and_its_policies(crowd):
 def test_b4_statements_that_could_tell_their_transaction_stay_out(crowd, definition, statement):
     crowd.warm(*definition.split(";\n"), statement)
     crowd.together(statement, batches=0, batched=0)
+
+
+def test_k3_members_that_leave_batches_of_the_same_age_get_different_ages(crowd):
+    crowd.hold(ADD.format(1))
+    tasks = []
+
+    def arrive():
+        session = crowd.sessions[len(tasks)]
+        tasks.append(crowd.world.start(session.execute(ADD.format(1))))
+        crowd.world.wait(0.02)
+        return session._session._submitter._member
+
+    def cancel(number):
+        crowd.world.hosts[GATEWAY - 1].incarnation.call_soon(crowd.sessions[number]._session.cancel)
+        assert crowd.outcome(tasks[number]) == "57014"
+        crowd.world.wait(0.02)
+
+    # A cancel aborts the batch that waits for the row. The second statement lends its age to the last two batches.
+    members = [arrive(), arrive(), arrive()]
+    cancel(0)
+    members.append(arrive())
+    cancel(2)
+    members.append(arrive())
+    cancel(3)
+    cancel(4)
+    assert len({member.age for member in members} - {None}) == 5

@@ -122,10 +122,11 @@ class Batch(ABC):
         """End the snapshot or transaction. If this returns, the members' results and errors stand."""
 
     def _remove(self, member: Member) -> None:
-        """Take a member out. It keeps the batch's age, made unique because ages are a total order (rule K3)."""
+        """Take a member out. It keeps the batch's age, made unique because ages are a total order (rule K3). The age's
+        own id would not do for that: an old member lends it to several batches."""
         del self._members[member]
         if member.age is None and (txn := self._block.txn) is not None:
-            member.age = txn.age[0], txn.age[1] + len(self._members).to_bytes(2)
+            member.age = txn.age[0], txn.attempt + len(self._members).to_bytes(2)
 
     def _send_alone(self, member: Member) -> None:
         self._remove(member)
