@@ -32,7 +32,7 @@ def _reads_by_key(node: ph.Physical) -> bool:
             return node.point and not node.wait_policy
         case ph.ConstantRows():
             return len(node.exprs) <= ROWS_MAX
-        case ph.ProjectRows() | ph.FilterRows() | ph.LimitRows() | ph.LookupJoin():
+        case ph.ProjectRows() | ph.FilterRows() | ph.LimitRows():
             return all(map(_reads_by_key, node.inputs()))
     return False
 
