@@ -314,9 +314,7 @@ class Raft:
             if now_us >= self._election_us:
                 self._campaign()
             return
-        if now_us >= self.bulk_due_us:
-            self._sends_due = True
-            self.bulk_due_us = NEVER_US
+        self.send_withheld(now_us)
         if now_us >= self._commit_notice_us:
             self._heartbeat_due = True
             self._commit_notice_us = NEVER_US
@@ -340,6 +338,13 @@ class Raft:
         if not self._peers:
             return NEVER_US
         return min(self._heartbeat_us, self._commit_notice_us, self._transfer_us, self.bulk_due_us)
+
+    def send_withheld(self, now_us: int) -> None:
+        """Send the spare peers their entries, if that is due. Unlike `tick`, this judges nobody's silence."""
+        self._advance_now(now_us)
+        if now_us >= self.bulk_due_us:
+            self._sends_due = True
+            self.bulk_due_us = NEVER_US
 
     def silent(self, now_us: int) -> list[ReplicaId]:
         """Return the replicas whose silence may soon cost the group its leader: a follower's leader, or a leader's

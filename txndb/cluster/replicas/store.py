@@ -643,7 +643,7 @@ class Store:
         for slot in self.awake:
             raft = slot.replica.raft
             if raft.bulk_due_us <= now_us:
-                raft.tick(now_us)
+                raft.send_withheld(now_us)
                 self._mark(slot)
             next_us = min(next_us, raft.bulk_due_us)
         if next_us != NEVER_US:
