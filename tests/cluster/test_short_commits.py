@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.encoding.keys import index_prefix
-from txndb.errors import KeyExistsError
+from txndb.errors import KeyExistsError, UnavailableError
 from txndb.ranges import api
 from txndb.txn.api import Lock, Txn
 
@@ -147,3 +147,49 @@ def test_M8_a_cancel_between_the_prepares_is_reported_only_when_the_abort_is_rec
     assert committing.cancelled()
     assert world.sent[:3] == ["Prepare", "Prepare", "Recover"] and "answer" in world.sent[3:]
     assert world.read() == [None] * 4
+
+
+@pytest.mark.parametrize("written", [(A,), (A, Y)], ids=["1PC", "parallel"])
+@pytest.mark.parametrize("leads", [False, True], ids=["follower", "quiesced leader"])
+def test_M7_a_commit_that_no_leader_has_taken_fails_definitely(
+    world: Cluster, written: tuple[bytes, ...], leads: bool
+) -> None:
+    survivor = world.node(1 if leads else 2)
+    world.wait(5)
+    route = survivor.cache.find(A)
+    assert route is not None
+    raft = survivor.store.slots[route.descriptor.range_id].replica.raft
+    assert raft.quiesced and (raft.leader == raft.id) == leads
+    for number in (2 if leads else 1, 3):
+        world.hosts[number - 1].kill()
+    world._until(lambda: not survivor.live_peers)
+    txn = survivor.begin()
+    for key in written:
+        txn.put(key, b"1")
+    deadline_us = survivor.sender.deadline_us
+    survivor.sender.deadline_us = lambda timeout_us=5_000_000: deadline_us(timeout_us)  # type: ignore[method-assign]
+    with pytest.raises(UnavailableError):
+        world.run(txn.commit())
+
+
+@pytest.mark.parametrize("step", [api.Bequeath, api.Recover, api.Release], ids=lambda step: step.__name__)
+def test_K2_an_heir_gets_the_locks_that_a_split_has_taken_away(world: Cluster, step: type) -> None:
+    holder = world.node(3).begin()
+    world.run(holder.get([Z]))
+    txn = world.writing(Z, read=(A, B))
+    sender: Any = world.node(2).sender
+    send, steps = sender.send, [step]
+
+    async def splitting(key: bytes, request: api.Request, *rest: Any) -> Any:
+        if type(request) in steps:
+            steps.clear()
+            await world.node(1).split_queue.split(B)
+        return await send(key, request, *rest)
+
+    sender.send = splitting
+    committing = world.start(txn.commit())
+    world.wait(0.5)
+    assert not steps and not committing.done()
+    world.run(holder.rollback())
+    world.finish(committing)
+    world.assert_at_rest()

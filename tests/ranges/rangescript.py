@@ -417,7 +417,7 @@ class RangeScript:
     def _do_bequeath(self, command: Command) -> None:
         name, txn, token = self._txn(command)
         self.spans[command.args[1]] = list(self.spans[name])
-        self._send(api.Bequeath(txn.attempt, token, b"a", make_txn(command.args[1], txn.age_ts)))
+        self._send(api.Bequeath(txn.attempt, token, b"a", b"b", make_txn(command.args[1], txn.age_ts)))
 
     def _do_bound(self, command: Command) -> None:
         _, txn, _ = self._txn(command)

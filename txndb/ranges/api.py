@@ -326,12 +326,13 @@ class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
 
 class Bequeath(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """When the attempt ends, pass its locks and its token on to `heir`. `key` only routes. This and all later requests
-    need cluster version 7."""
+    """When the attempt ends, pass its locks and its token on to `heir`. The range must contain [start, end), in which
+    they lie. This and all later requests need cluster version 7."""
 
     attempt: AttemptId
     token: bytes
-    key: bytes
+    start: bytes
+    end: bytes
     heir: TxnMeta
 
 

@@ -38,6 +38,8 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     spans: list[tuple[bytes, bytes, Mode]]
     writes: list[bytes]
     no_wound: bool = False
+    heir: TxnMeta | None = None
+    """Since cluster version 7."""
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):
@@ -67,6 +69,7 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
             list(e.spans),
             sorted(e.writes),
             e.no_wound,
+            e.heir,
         )
         for e in entries
     ]
@@ -91,5 +94,5 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.points = dict(handed.points)
     entry.spans = HeldSpans(handed.spans)
     entry.writes = dict.fromkeys(handed.writes)
-    entry.no_wound = handed.no_wound
+    entry.no_wound, entry.heir = handed.no_wound, handed.heir
     return entry

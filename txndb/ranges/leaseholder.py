@@ -279,6 +279,9 @@ class Leaseholder:
             entry.state, entry.bound = EntryState.PREPARED, record.bound
             entry.writes = dict.fromkeys(key for key, _ in record.writes)
         elif entry.state in (EntryState.PREPARED, EntryState.PROPOSED):
+            if entry.heir is not None:
+                self.locks.adopt(entry)
+                self.locks.release(entry)
             return
         self.locks.adopt(entry)
         if entry.state is EntryState.COMMITTING:
@@ -861,6 +864,10 @@ class Leaseholder:
         if moved is not None:
             return moved
         if request.unlocked and not request.token:
+            if not self._leadership.lease_valid():
+                # No earlier request has shown that there is a quorum. Without one, a proposal's outcome is unknown.
+                self._until_lease(handle, request)
+                return None
             entry = self.locks.entries.get(request.txn.attempt) or self.locks.new_entry(request.txn)
         elif (found := self.locks.find(request.txn.attempt, request.token)) is not None:
             entry = found
@@ -1184,7 +1191,10 @@ class Leaseholder:
         return None
 
     def _on_bequeath(self, request: api.Bequeath, handle: Handle) -> api.Response | None:
-        """Never refuse: an heir that gets nothing finds its token unknown (K1)."""
+        """Accept an unknown token too: an heir that gets nothing finds that out by itself (K1)."""
+        moved = self._moved_span(request.start, request.end)
+        if moved is not None:
+            return moved
         entry = self.locks.find(request.attempt, request.token)
         if entry is not None:
             entry.heir = request.heir
@@ -1214,10 +1224,10 @@ class Leaseholder:
         return None
 
     def _on_release(self, request: api.Release, handle: Handle) -> api.Response | None:
-        entry = self.locks.entries.get(request.txn.attempt)
+        attempt = request.txn.attempt
+        entry = self.locks.find(attempt, request.token) if request.token else self.locks.entries.get(attempt)
         if entry is not None and entry.state is EntryState.ACTIVE:
-            if not request.token or request.token == entry.token:
-                self._end_entry(entry)
+            self._end_entry(entry)
         return api.Ok()
 
     def _on_downgrade_locks(self, request: api.DowngradeLocks, handle: Handle) -> api.Response | None:

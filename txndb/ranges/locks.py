@@ -222,7 +222,7 @@ class LockTable:
         if token:
             if entry is not None and entry.token == token:
                 return entry
-            return None
+            return self.find(txn.attempt, token)
         if entry is None:
             entry = self.entries[txn.attempt] = self.new_entry(txn)
         return entry
@@ -235,10 +235,20 @@ class LockTable:
 
     def find(self, attempt: bytes, token: bytes) -> LockEntry | None:
         """Return the entry with exactly this token. None means that it is unknown, and so wounded (K1)."""
-        entry = self.entries.get(attempt)
+        entry = self.entries.get(attempt) or self._inherit(attempt)
         if entry is None or entry.token != token:
             return None
         return entry
+
+    def _inherit(self, attempt: bytes) -> LockEntry | None:
+        """End the entry whose heir this attempt is, and return the heir's. An heir sends requests only after the abort,
+        but the release may have missed a half of a split."""
+        for entry in self.entries.values():
+            if entry.heir is not None and entry.heir.attempt == attempt:
+                if entry.state is EntryState.ACTIVE and not self.waiters_of(entry):
+                    self.release(entry)
+                break
+        return self.entries.get(attempt)
 
     # -- acquiring -----------------------------------------------------------------------------------------
 
@@ -650,7 +660,7 @@ class LockTable:
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
             twin = LockEntry(entry.txn, entry.token)
             twin.state, twin.bound, twin.heard_us = entry.state, entry.bound, entry.heard_us
-            twin.decided, twin.no_wound = entry.decided, entry.no_wound
+            twin.decided, twin.no_wound, twin.heir = entry.decided, entry.no_wound, entry.heir
             left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
             twin.points = {k: m for k, m in entry.points.items() if k >= cut}
             for s, e, m in entry.spans:

@@ -115,7 +115,7 @@ class Commit:
         except OutcomeUnknownError:
             raise
         except (TxndbError, asyncio.CancelledError) as error:
-            if self._in_doubt:
+            if self._in_doubt and self._sending.copies:
                 self._cancelled |= isinstance(error, asyncio.CancelledError)
                 if (outcome := await self._unless_aborted()) is not None:
                     return self._conclude(outcome)
@@ -268,6 +268,8 @@ class Commit:
             try:
                 response = await self._sender.send(self._anchor, request, self._sender.deadline_us(), sending)
             except (UnavailableError, asyncio.CancelledError) as error:
+                if one_phase and not sending.copies:
+                    raise
                 self._cancelled = isinstance(error, asyncio.CancelledError)
                 return await self._ask_uncancellable()
             if isinstance(response, api.Outcome):

@@ -286,6 +286,11 @@ def _mode(lock: Lock) -> int:
     return EXCLUSIVE if lock >= Lock.EXCLUSIVE else SHARED
 
 
+def _hull(spans: list[api.Span]) -> tuple[bytes, bytes]:
+    """Return the smallest [start, end) that contains these points and spans."""
+    return min(start for start, _ in spans), max(end or start + b"\0" for start, end in spans)
+
+
 def _with_ties(keys: Sequence[bytes]) -> list[bytes]:
     return [one for key in keys for one in (key, tie_of(key))]
 
@@ -1112,13 +1117,17 @@ class Transaction(Reads, Upgrading):
             gateway.clock.now(), gateway.node, gateway.incarnation, gateway.next_counter()
         )
         heir = replace(self.meta, attempt=attempt)
-        held = [(spans[0][0], token) for _, token, spans in await self.by_token(self.spans, deadline_us)]
-        await gather(
-            [
-                self._sender.send(key, api.Bequeath(self.attempt, token, key, heir), deadline_us)
-                for key, token in held
+        todo = self.spans
+        while todo:
+            groups = await self.by_token(todo, deadline_us)
+            requests = [api.Bequeath(self.attempt, token, *_hull(spans), heir) for _, token, spans in groups]
+            answers = await gather([self._sender.send(one.start, one, deadline_us) for one in requests])
+            todo = [
+                (start, end, token)
+                for (_, token, spans), answer in zip(groups, answers, strict=True)
+                if isinstance(answer, api.Moved)
+                for start, end in spans
             ]
-        )
         return heir
 
     def become(self, heir: api.TxnMeta) -> None:

@@ -139,7 +139,8 @@ class KvClient(Protocol):
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
     ) -> Awaitable[tuple[api.Response, bool]]:
-        """Ask another node; (answer, whether it had to be sent more than once). Raises `UnavailableError`."""
+        """Ask another node; (answer, whether it had to be sent more than once). Raises `UnavailableError`: from the
+        call itself if nothing is sent, and otherwise from the awaitable."""
 
     def ask_descriptors(self) -> None:
         """Ask the other members for the descriptors of what they hold; they arrive in the cache, if ever."""
@@ -148,11 +149,14 @@ class KvClient(Protocol):
 class Transmissions:
     """Tracks the transmissions of a request that must not take effect twice."""
 
-    __slots__ = ("ambiguous",)
+    __slots__ = ("ambiguous", "copies")
 
     def __init__(self) -> None:
         self.ambiguous = False
         """Whether a transmission before the last one may have had an effect."""
+        self.copies = 0
+        """How many transmissions have left this node, or were not turned away by its own replica. Without any, the
+        request has had no effect and never will."""
 
 
 _REFUSALS: dict[str, type[TxndbError]] = {
@@ -248,13 +252,18 @@ class Sender:
             try:
                 if node == self.client.node:
                     waiter: asyncio.Future[api.Response] = self._loop.create_future()
+                    if sending is not None:
+                        sending.copies += 1
                     response = self.client.call_local(route.descriptor.range_id, request, waiter)
                     if response is None:
                         response = await waiter
+                    if sending is not None and type(response) is api.NotLeaseholder and not response.unknown:
+                        sending.copies -= 1
                 else:
-                    response, repeated = await self.client.call(
-                        node, route.descriptor.range_id, request, deadline_us
-                    )
+                    answer = self.client.call(node, route.descriptor.range_id, request, deadline_us)
+                    if sending is not None:
+                        sending.copies += 1
+                    response, repeated = await answer
                     if repeated and sending is not None:
                         sending.ambiguous = True
             except UnavailableError:
