@@ -9,10 +9,14 @@ from typing import Any
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
+from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import index_prefix
 from txndb.errors import KeyExistsError, UnavailableError
 from txndb.ranges import api
+from txndb.txn import recovery
 from txndb.txn.api import Lock, Txn
+from txndb.txn.coordinator import FOREVER
+from txndb.txn.routing import RangeCache
 
 PREFIX = index_prefix(9_000, 1)
 A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
@@ -22,8 +26,8 @@ A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
 class Cluster(LeaseWorld):
     """Node 2 is the gateway, whose requests for the four keys are recorded, and can be held back."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, policy: Policy = Policy()) -> None:
+        super().__init__(policy=policy)
         for cut in (PREFIX, PREFIX + b"m"):
             self.run(self.node(1).split_queue.split(cut))
         self.read(2)
@@ -192,4 +196,71 @@ def test_K2_an_heir_gets_the_locks_that_a_split_has_taken_away(world: Cluster, s
     assert not steps and not committing.done()
     world.run(holder.rollback())
     world.finish(committing)
+    world.assert_at_rest()
+
+
+@pytest.mark.parametrize("exists", [False, True], ids=["busy", "exists"])
+def test_K2_a_refusal_is_not_final_if_another_copy_has_committed(world: Cluster, exists: bool) -> None:
+    sender: Any = world.node(2).sender
+    send = sender.send
+
+    async def declining(key: bytes, request: api.Request, *rest: Any) -> Any:
+        answer = await send(key, request, *rest)
+        return api.Declined(exists) if isinstance(request, api.OnePhase) else answer
+
+    sender.send = declining
+    txn = world.writing(A)
+    txn.expect_absent([A])
+    world.run(txn.commit())
+    assert world.sent == ["OnePhase", "Recover"]
+
+
+def test_M8_a_historical_read_waits_for_a_commit_that_is_only_prepared(world: Cluster) -> None:
+    world.held_back = (api.Settle, A)
+    txn, follower = world.writing(A, Y), world.node(3)
+    at = world.run(txn.commit())
+    world.start(follower.snapshot(at).get([Z]))
+    (state,) = [
+        s for slot in follower.store.slots.values() if (s := slot.replica.state) and s.descriptor.contains(Y)
+    ]
+    world._until(lambda: state.closed_ts > at)
+    reading = world.start(follower.snapshot(at).get([Y]))
+    world.wait(0.1)
+    assert not reading.done()
+    world.run(recovery.recover(follower.sender, txn.attempt, A, (Y, Y), follower.sender.deadline_us()))
+    assert world.finish(reading) == [b"1"]
+
+
+def merge(world: Cluster) -> None:
+    """Merge the two ranges, and leave the gateway with their old descriptors."""
+    left, right = (world.node(2).sender.cached(key) for key in (A, Y))
+    assert left is not None and right is not None
+    sender = world.node(1).sender
+    world.run(sender.send(right.start, api.SetMergeable(right.start, True), sender.deadline_us()))
+    world._until(lambda: all(right.range_id not in world.node(n).store.slots for n in (1, 2, 3)))
+    world.wait(0.5)
+    cache = world.node(2).cache
+    RangeCache.__init__(cache)
+    for descriptor in (world.node(1).sender.cached(b""), left, right):
+        assert descriptor is not None
+        cache.insert(descriptor)
+
+
+def test_M8_a_fence_outlives_a_merge() -> None:
+    world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
+    txn, sender = world.writing(A, Y), world.node(3).sender
+    assert world.run(recovery.fence(sender, txn.attempt, [Y], sender.deadline_us())) is None
+    merge(world)
+    meta = txn.meta  # type: ignore[attr-defined]
+    late = api.Prepare(meta, b"", [], [(Y, b"1")], A, txn.start, False, [Y], [], True, FOREVER)
+    assert world.run(sender.send(Y, late, sender.deadline_us())) == api.Wounded("it was aborted by recovery")
+
+
+def test_M8_a_gateway_that_has_missed_a_merge_commits_at_one_timestamp() -> None:
+    world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
+    merge(world)
+    at = world.run(world.writing(A, Y).commit())
+    assert world.sent.count("Prepare") > 1
+    for moment, value in ((at, b"1"), (at - 1, None)):
+        assert world.run(world.node(3).snapshot(moment).get([A, Y])) == [value] * 2  # type: ignore[arg-type]
     world.assert_at_rest()
