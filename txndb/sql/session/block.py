@@ -423,7 +423,7 @@ class Block:
             if self.lease is not None:
                 self.lease.note_use(self.lease.not_after)  # it may still commit, up to the lease's end (D4)
             raise
-        except BaseException:
+        except (Exception, asyncio.CancelledError):
             if self.txn is not None:
                 await self.txn.rollback()  # a failure before the commit itself leaves locks behind
             raise
