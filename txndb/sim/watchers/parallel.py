@@ -27,7 +27,7 @@ class Observed:
         self.listed: list[bytes] = []
         self.bounds: dict[bytes, Timestamp] = {}
         """The keys that have been prepared. Each has the bound of its first prepare."""
-        self.decided = self.given_up = self.aborted = False
+        self.decided = self.aborted = False
 
     def is_prepared(self) -> bool:
         return bool(self.listed) and all(key in self.bounds for key in self.listed)
@@ -39,11 +39,13 @@ class ParallelCommits:
     def __init__(self, problem: Callable[[str], None]) -> None:
         self._problem = problem
         self._attempts: dict[bytes, Observed] = {}
+        self._forced: set[tuple[bytes, int]] = set()
+        """The attempts whose abort a node has demanded, each with that node. This may precede the first prepare."""
 
     def on_request(self, sender: int, request: api.Request) -> None:
         """A replica has received a request from this node."""
-        if isinstance(request, api.Recover) and (seen := self._attempts.get(request.attempt)) is not None:
-            seen.given_up |= request.force and sender == seen.gateway
+        if isinstance(request, api.Recover) and request.force:
+            self._forced.add((request.attempt, sender))
 
     def on_proposal(self, name: str, command: Command) -> None:
         """A leaseholder has proposed a command (promise 2)."""
@@ -75,7 +77,7 @@ class ParallelCommits:
             if attempt not in state.prepares and state.descriptor.contains(record.anchor):
                 outcome = state.outcome(AttemptId(attempt), record.anchor)
                 seen.aborted |= outcome is not None and outcome.status == api.ABORTED
-            if seen.aborted and not seen.given_up and seen.is_prepared():
+            if seen.aborted and (attempt, seen.gateway) not in self._forced and seen.is_prepared():
                 self._report(name, attempt, "is aborted by recovery, and all its keys were prepared")
         for attempt, decision in state.decisions.items():
             seen = self._attempts.get(attempt)
