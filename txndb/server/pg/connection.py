@@ -4,6 +4,8 @@ PostgreSQL 15 documentation, chapter 55.2 "Message Flow" (start-up, simple and e
 
                 socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
+An autocommit statement by key bypasses the task (`shortpath`).
+
 Invariants:
 1. Messages are answered in order; answers gather in `_out` and leave in one write per ReadyForQuery, Flush,
    COPY turn, OUT_BYTES_FLUSH bytes of rows, or OUT_PIECES_FLUSH answers of a batch without Sync.

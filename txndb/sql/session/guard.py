@@ -2,7 +2,8 @@
 
 One statement runs at a time, in the caller's task. To interrupt it, the guard records the reason and cancels the task,
 then raises the reason in place of the cancellation. A separate commit inside a statement, such as a sequence
-allocation, ignores cancellation while its outcome is open, so the guard cancels repeatedly.
+allocation, ignores cancellation while its outcome is open, so the guard cancels repeatedly. A statement in a batch has
+no task, and is interrupted through its batch.
 
 Invariants:
 1. Nothing is interrupted once the deciding commit request is sent: the caller learns the recorded outcome (rule M7).
