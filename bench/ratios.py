@@ -39,12 +39,12 @@ class Case(NamedTuple):
 CASES = (
     Case("select", CLIENTS, 0.7),
     Case("select", 63, 1.0),
+    Case("tpcb", CLIENTS, 0.4),
     Case("insert", CLIENTS, 0.7),
     Case("insert", 1, 0.4),
     Case("update", CLIENTS, 0.7),
     Case("update", 63, 1.0),
     Case("hot", CLIENTS, 1.3),
-    Case("tpcb", CLIENTS, 0.4),
     Case("transfer", CLIENTS, 0.3),
     Case("transfer", 1, 0.2),
     Case("tpcb-split", CLIENTS, 0.2),
@@ -105,11 +105,13 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
     return "\n".join(lines) + "\n"
 
 
-def endure(name: str, minutes: int) -> None:
+def endure(name: str, minutes: int, range_size: str | None) -> None:
     """Print each minute's throughput, and then the last as a share of the first."""
     with three_nodes() as nodes:
         urls, rates = [node.url for node in nodes], []
         load(urls[0], [WORKLOADS[name]])
+        if range_size is not None:
+            execute(urls[0], f"ALTER RANGE default CONFIGURE ZONE USING range_max_bytes = '{range_size}'")
         prepare(nodes, name)
         for minute in range(1, minutes + 1):
             rates.append(run(WORKLOADS[name], urls, CLIENTS, 60).per_second)
@@ -124,6 +126,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=4)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--minutes", type=int, help="run the first workload, by default update, this long")
+    parser.add_argument("--range-size", help="with --minutes, the size at which ranges split, such as 1GB")
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
     if unknown := set(options.workloads) - set(WORKLOADS):
@@ -135,7 +138,7 @@ def main() -> None:
     if program("pgbench") is None:
         print("pgbench is not installed, so nothing is measured.", file=sys.stderr)
     elif options.minutes:
-        endure([*options.workloads, "update"][0], options.minutes)
+        endure([*options.workloads, "update"][0], options.minutes, options.range_size)
     elif (text := ratios(cases, options)) is None:
         print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
     else:

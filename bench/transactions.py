@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import tempfile
@@ -28,6 +29,8 @@ class Workload(NamedTuple):
     sysbench: str = ""
     split: bool = False
     """Whether it runs after `SPLIT`."""
+    isolation: str = ""
+    """The isolation level of both systems. By default each has its own."""
 
 
 def add(amount: int, aid: str) -> str:
@@ -49,7 +52,13 @@ PGBENCH = {
 }
 SYSBENCH = {
     name: Workload(f"sysbench {name}", sysbench=name)
-    for name in ("oltp_point_select", "oltp_update_index", "oltp_insert", "oltp_read_write")
+    for name in ("oltp_point_select", "oltp_update_index", "oltp_insert")
+}
+SYSBENCH |= {
+    f"oltp_read_write-{level.split()[-1]}": Workload(
+        f"sysbench oltp_read_write, {level.upper()}", sysbench="oltp_read_write", isolation=level
+    )
+    for level in ("read committed", "serializable")
 }
 WORKLOADS = PGBENCH | SYSBENCH
 
@@ -98,13 +107,16 @@ def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> 
             pgbench = [str(program("pgbench")), "-n", "-M", "prepared", "--max-tries=0", "--random-seed=rand"]
             pgbench += ["-b", workload.builtin] if workload.builtin else ["-f", script.name]
             commands = [[*pgbench, "-T", str(seconds), "-c", str(share), url] for url, share in shares]
-        running = [start(command) for command in commands]
+        running = [start(command, workload.isolation) for command in commands]
         found = [re.findall(pattern, finish(process))[0] for process in running]
     return Outcome(sum(int(count) for count, _ in found), sum(float(rate) for _, rate in found))
 
 
-def start(command: list[str]) -> subprocess.Popen[str]:
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+def start(command: list[str], isolation: str = "") -> subprocess.Popen[str]:
+    env = dict(os.environ)
+    if isolation:
+        env["PGOPTIONS"] = "-c default_transaction_isolation=" + isolation.replace(" ", "\\ ")
+    return subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
 def finish(process: subprocess.Popen[str]) -> str:
