@@ -119,6 +119,12 @@ class FakeSession:
 
     in_transaction = True  # so nothing takes the short path
 
+    def can_run_in_block(self, name) -> bool:
+        return False
+
+    def query_in_block(self, sql) -> None:
+        return None
+
     def prepare_cached(self, sql, param_oids) -> None:
         return None
 

@@ -9,6 +9,7 @@ import pytest
 
 from txndb.pgwire import frontend
 from txndb.server.embedded import open_embedded
+from txndb.server.pg.shortpath import ShortPath
 
 SYNC = b"S\0\0\0\4"
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);
@@ -29,6 +30,20 @@ STATEMENTS = (
     "UPDATE t SET k = $2, parent = $3 WHERE name = $1",
     "UPDATE t SET name = $2 WHERE k = $1 AND v > 1",
     "DELETE FROM t WHERE k = $1 RETURNING name",
+    "BEGIN",
+    "COMMIT",
+)
+BEGIN, COMMIT = STATEMENTS.index("BEGIN"), STATEMENTS.index("COMMIT")
+IN_BLOCK = (
+    frontend.execute("") + SYNC,
+    frontend.describe("P", "") + SYNC,
+    frontend.close("P", "") + SYNC,
+    frontend.bind("open", "s0", [b"1"]) + SYNC,
+    frontend.execute("open") + SYNC,
+    frontend.query("SAVEPOINT s"),
+    frontend.query("ROLLBACK TO s"),
+    frontend.query("SET LOCAL bytea_output = escape"),
+    frontend.query("ALTER TABLE t ADD COLUMN IF NOT EXISTS extra int DEFAULT 1"),
 )
 BETWEEN = (
     "SET default_transaction_isolation = 'read committed'",
@@ -81,7 +96,10 @@ def batched_count(node):
 def draw_request(rng):
     if rng.random() < 0.04:
         return frontend.query(rng.choice(BETWEEN))
-    at = rng.randrange(len(STATEMENTS))
+    return request_for(rng, rng.randrange(BEGIN))
+
+
+def request_for(rng, at):
     sql = STATEMENTS[at]
     values = [rng.choice("0112233456x_") for _ in range(sum(f"${n}" in sql for n in (1, 2, 3)))]
     way = rng.choice(("text", "unnamed", "named"))
@@ -113,8 +131,28 @@ def test_random_statements_and_pipelines_get_the_same_answers(pair):
     assert batched_count(nodes[1]) == 0
 
 
+def test_random_transaction_blocks_get_the_same_answers(pair, monkeypatch):
+    _, _, (short, ordinary) = pair
+    described = []
+    describe = ShortPath.describe
+    monkeypatch.setattr(ShortPath, "describe", lambda *args: described.append(args) or describe(*args))
+    rng = random.Random(2)
+    for _ in range(120):
+        requests = [request_for(rng, BEGIN), frontend.query("SAVEPOINT s")]
+        for _ in range(rng.randrange(6)):
+            is_statement = rng.random() < 0.7
+            requests.append(request_for(rng, rng.randrange(COMMIT)) if is_statement else rng.choice(IN_BLOCK))
+        requests += [request_for(rng, COMMIT), rng.choice(IN_BLOCK[:2])]
+        for part in [requests] if rng.randrange(2) else [[one] for one in requests]:
+            assert short.ask(*part) == ordinary.ask(*part), requests
+    everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
+    assert short.ask(everything) == ordinary.ask(everything)
+    assert len(described) > 150
+
+
+@pytest.mark.parametrize("in_block", [False, True])
 @pytest.mark.parametrize("ending", ["statement_timeout = 30", "lock_timeout = 30", "cancel"])
-def test_a_wait_for_a_lock_ends_with_the_same_answer(pair, ending):
+def test_a_wait_for_a_lock_ends_with_the_same_answer(pair, ending, in_block):
     stack, nodes, clients = pair
     update = frontend.bind("", "s9", [b"1", b"1"]) + frontend.describe("P", "") + frontend.execute("") + SYNC
     answers = []
@@ -122,6 +160,8 @@ def test_a_wait_for_a_lock_ends_with_the_same_answer(pair, ending):
         holder, watcher = Client(stack, node, "off"), Client(stack, node, "off")
         client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), update)
         holder.ask(frontend.query("BEGIN; SELECT FROM t FOR UPDATE"))
+        if in_block:
+            client.ask(frontend.query("BEGIN"))
         if ending == "cancel":
             client.socket.sendall(update)
             pid = int.from_bytes(client.key[:4])

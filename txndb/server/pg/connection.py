@@ -4,7 +4,7 @@ PostgreSQL 15 documentation, chapter 55.2 "Message Flow" (start-up, simple and e
 
                 socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
-An autocommit statement by key bypasses the task (`shortpath`).
+A whole statement whose plan is cached bypasses the handlers, and in autocommit the task too (`shortpath`).
 
 Invariants:
 1. Messages are answered in order; answers gather in `_out` and leave in one write per ReadyForQuery, Flush,
@@ -320,8 +320,8 @@ class PgConnection:
         queue = stream.queue
         session = self._session
         assert session is not None
-        self._short_path = ShortPath(
-            stream, session, self._server.codecs, self._statements, self._finish_short_path
+        short_path = self._short_path = ShortPath(
+            stream, session, self._server.codecs, self._statements, self._portals, self._finish_short_path
         )
         turn = 0
         while True:
@@ -348,25 +348,40 @@ class PgConnection:
                 if stream.writing_paused:
                     await stream.drain()
                 continue
-            message, self._was_declined = queue.popleft(), False
-            kind = type(message)
-            if self._skipping and kind not in _NOT_SKIPPED and not (kind is Malformed and message.fatal):
-                continue
-            if kind is frontend.Terminate:
-                return
-            self._request_pending = self._request_pending or kind not in _NO_RESPONSE
-            try:
-                pending = handlers[kind](self, message)
-                if pending is not None:
-                    await pending
-            except GoneError:
-                raise
-            except Exception as error:  # noqa: BLE001 - see invariant 6
-                await self._extended_error(self._statement_error(error))
+            self._was_declined = False
+            if not self._skipping and (running := short_path.start_in_block()) is not None:
+                await self._answer_in_block(running, short_path)
+            else:
+                message = queue.popleft()
+                kind = type(message)
+                if self._skipping and kind not in _NOT_SKIPPED and not (kind is Malformed and message.fatal):
+                    continue
+                if kind is frontend.Terminate:
+                    return
+                self._request_pending = self._request_pending or kind not in _NO_RESPONSE
+                try:
+                    pending = handlers[kind](self, message)
+                    if pending is not None:
+                        await pending
+                except GoneError:
+                    raise
+                except Exception as error:  # noqa: BLE001 - see invariant 6
+                    await self._extended_error(self._statement_error(error))
             if len(out) > OUT_PIECES_FLUSH:
                 stream.flush()
             if stream.writing_paused:
                 await stream.drain()
+
+    async def _answer_in_block(self, running: Awaitable[WireResult], short_path: ShortPath) -> None:
+        """Answer a statement that the short path has started in a transaction block, up to ReadyForQuery."""
+        try:
+            result = await running
+            await self._send(result, short_path.describe(result))
+        except GoneError:
+            raise
+        except Exception as error:  # noqa: BLE001 - see invariant 6
+            await self._simple_error(self._statement_error(error))
+        self._send_ready()
 
     # extended protocol
 

@@ -1,14 +1,18 @@
-"""The short path of a connection: an autocommit statement by key goes from the socket's callback into a batch
-(`sql.session.batching`), and the batch's callback answers it. It needs neither the connection's task nor a portal.
+"""The short path of a connection, which handles all messages of a statement with a cached plan as one step.
 
-The statement's messages stay in the queue until it has an outcome. If it has to run alone, the task handles them.
+An autocommit statement by key goes from the socket's callback into a batch (`sql.session.batching`), and the batch's
+callback answers it. Its messages stay in the queue until it has an outcome. If it has to run alone, the task handles
+them.
+
+A statement of a transaction block runs in the connection's task, where a cancel or a timeout can reach it. Neither kind
+needs a portal.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
 
 from txndb.pgwire import backend, frontend
 from txndb.server.pg.contract import WireResult, WireSession
@@ -22,7 +26,7 @@ log = logging.getLogger(__name__)
 
 
 class ShortPath:
-    """Submits the statement at the head of a connection's queue. `finish` sends the rest of its answer."""
+    """Starts the statement at the head of a connection's queue. `finish` sends the rest of an answer from a batch."""
 
     def __init__(
         self,
@@ -30,12 +34,14 @@ class ShortPath:
         session: WireSession,
         codecs: CodecCache,
         statements: Mapping[str, Statement],
+        portals: dict[str, tuple[Statement, tuple[int, ...]]],
         finish: Callable[[bytes | Exception], None],
     ) -> None:
         self._stream = stream
         self._session = session
         self._codecs = codecs
         self._statements = statements
+        self._portals = portals
         self._finish = finish
         self._sql = ""
         self._message_count = 0
@@ -44,23 +50,46 @@ class ShortPath:
         self._shape: Shape | None = None
 
     def submit(self) -> bool:
-        """Start the next statement, or return False if the task has to handle the next message."""
-        first = self._stream.queue[0]
+        """Submit the next statement to a batch, or return False if the task has to handle the next message."""
+        first, session = self._stream.queue[0], self._session
         if type(first) is frontend.Bind:
-            started = self._submit_bind(first)
+            params = self._read_bind(first) if session.can_batch(first.statement) else None
+            started = params is not None and session.submit(params, self._on_done)
         elif type(first) is frontend.Query:
             self._sql, self._message_count, self._max_rows = first.sql, 1, 0
-            started = self._session.can_batch_query(first.sql) and self._session.submit((), self._on_done)
+            started = session.can_batch_query(first.sql) and session.submit((), self._on_done)
         else:
             return False
         self._stream.is_held = started
         return started
 
-    def _submit_bind(self, bind: frontend.Bind) -> bool:
+    def start_in_block(self) -> Awaitable[WireResult] | None:
+        """Take the next statement's messages if it begins, continues or commits a transaction block, and return its
+        execution. Return None if the task has to handle the next message."""
         queue, session = self._stream.queue, self._session
+        first = queue[0]
+        if type(first) is frontend.Query:
+            running = session.query_in_block(first.sql)
+            if running is not None:
+                self._sql, self._message_count = queue.popleft().sql, 1
+            return running
+        if type(first) is not frontend.Bind or not session.can_run_in_block(first.statement):
+            return None
+        params = self._read_bind(first)
+        if params is None or self._max_rows:
+            return None
+        for _ in range(self._message_count):
+            queue.popleft()
+        self._portals[""] = self._statements[first.statement], first.result_formats
+        self._confirm_bind()
+        return session.run_in_block(first.statement, params)
+
+    def _read_bind(self, bind: frontend.Bind) -> list[Any] | None:
+        """Return the parameters of a Bind, if the queue holds the rest of its statement up to Sync."""
+        queue = self._stream.queue
         count = 4 if len(queue) > 3 and queue[1] == _DESCRIBE_PORTAL else 3
         if len(queue) < count or bind.portal or type(queue[count - 1]) is not frontend.Sync:
-            return False
+            return None
         execute, statement = queue[count - 2], self._statements.get(bind.statement)
         if (
             type(execute) is not frontend.Execute
@@ -68,27 +97,39 @@ class ShortPath:
             or statement is None
             or statement.reads_names
         ):
-            return False
-        if not session.can_batch(bind.statement):
-            return False
+            return None
         self._message_count, self._max_rows = count, execute.max_rows
         try:
-            params = statement.parameters(bind, session)
-            self._shape = statement.shape(bind.result_formats, session)
+            self._shape = statement.shape(bind.result_formats, self._session)
+            return statement.parameters(bind, self._session)
         except Exception:  # noqa: BLE001 - the task meets the same error, and reports it
-            return False
-        return session.submit(params, self._on_done)
+            return None
+
+    def _confirm_bind(self) -> None:
+        """Answer Bind and Describe."""
+        out = self._stream.out
+        out.append(backend.BIND_COMPLETE)
+        if self._message_count == 4:
+            out.append(backend.NO_DATA if self._shape is None else self._shape.description)
+
+    def describe(self, result: WireResult) -> Shape | None:
+        """Return the shape of a result. For a Query, this also sends its RowDescription."""
+        if self._message_count > 1:
+            return self._shape
+        if result.columns is None:
+            return None
+        shape = self._codecs.shape(self._sql, result.columns, (), self._session)
+        self._stream.out.append(shape.description)
+        return shape
 
     def _on_done(self, outcome: WireResult | Exception | None) -> None:
         """Answer the statement. This runs in its batch's task, which no failure here may disturb."""
         if outcome is None:
             self._stream.release(0)
             return
-        out, count = self._stream.out, self._message_count
+        count = self._message_count
         if count > 1:
-            out.append(backend.BIND_COMPLETE)
-            if count == 4:
-                out.append(backend.NO_DATA if self._shape is None else self._shape.description)
+            self._confirm_bind()
         try:
             answer = outcome if isinstance(outcome, Exception) else self._encode(outcome)
         except Exception as error:  # noqa: BLE001 - it fails the statement
@@ -101,13 +142,9 @@ class ShortPath:
         self._stream.release(count)
 
     def _encode(self, result: WireResult) -> bytes:
-        shape, rows = self._shape, result.rows
-        if result.columns is None:
+        shape, rows = self.describe(result), result.rows
+        if shape is None:
             return backend.command_complete(result.tag)
-        if self._message_count == 1:
-            shape = self._codecs.shape(self._sql, result.columns, (), self._session)
-            self._stream.out.append(shape.description)
-        assert shape is not None
         if 0 < self._max_rows < len(rows):
             return shape.encode(rows[: self._max_rows]) + backend.PORTAL_SUSPENDED
         return shape.encode(rows) + backend.command_complete(result.tag)

@@ -207,6 +207,52 @@ class Session:
         the outcome is None, the caller's next request must be to run the statement as usual."""
         return self._submitter.submit(params, on_done)
 
+    def can_run_in_block(self, prepared_name: str) -> bool:
+        """Whether `run_in_block` can run a prepared statement."""
+        prepared = self.prepared.by_message.get(prepared_name)
+        return prepared is not None and self._is_step_of_block(prepared.source)
+
+    def _is_step_of_block(self, source: Source) -> bool:
+        """Whether a statement begins a transaction block, continues it with a cached plan, or commits it."""
+        block = self.transactions.current
+        if not self.context.may_batch:
+            return False
+        if block is None:
+            return self._is_cached_as(source, ast.Begin) and not self.queries.portals
+        if block.failed or not block.explicit:
+            return False
+        return self.services.plans.get(source.text) is not None or self._is_cached_as(source, ast.Commit)
+
+    def _is_cached_as(self, source: Source, kind: type[ast.Statement]) -> bool:
+        statements = self.services.syntax.get(source.text)
+        return statements is not None and len(statements) == 1 and type(statements[0]) is kind
+
+    async def run_in_block(self, prepared_name: str, params: Sequence[object]) -> Result:
+        """Do the work of Bind, Execute and Sync for the unnamed portal, without making it."""
+        prepared, queries = self.prepared.by_message[prepared_name], self.queries
+        self.backend_status.query = prepared.source.text
+        queries.close_portal("")
+        result = None
+        try:
+            result = await self.guard.run(self._run(prepared.source, params))
+            return result
+        finally:
+            if self.transactions.current is not None:
+                queries.finished = prepared, result
+
+    def query_in_block(self, sql: str) -> Awaitable[Result] | None:
+        """Return the execution of a simple query that `run_in_block` could run, and otherwise None."""
+        if len(sql) > NORMALIZED_CHARS or not (self.transactions.current or sql[:5].upper() == "BEGIN"):
+            return None
+        try:
+            source = make_source(self.services, sql, lift=True)
+        except TxndbError:
+            return None
+        if not self._is_step_of_block(source):
+            return None
+        self.backend_status.query = sql
+        return self.guard.run(self._run(source, ()))
+
     def _guarded(self, work: Coroutine[Any, Any, Result], since_s: float = 0.0) -> Awaitable[Result]:
         """Run a statement that may have been in a batch before."""
         if self._submitter.left is None:
@@ -450,7 +496,7 @@ class Session:
     async def run_portal(self, portal: str, max_rows: int = 0, *, final: bool = False) -> Result:
         """Run or resume a portal. `final` means that a Sync follows at once, so a statement that is alone in its batch
         can commit and be retried here. Any other statement joins the batch's transaction."""
-        found = self.queries.portals.get(portal)
+        found = self.queries.portal(portal)
         if found is None and portal in self.queries.cursors:
             return await self.guard.run(self._run_cursor(portal, max_rows))
         if found is None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TypeVar
 
+from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
+from txndb.sql.session.queries.prepared import PreparedStatement
 
 Q = TypeVar("Q", Portal, Cursor)
 
@@ -18,6 +20,18 @@ class OpenQueries:
     def __init__(self) -> None:
         self.portals: dict[str, Portal] = {}
         self.cursors: dict[str, Cursor] = {}
+        self.finished: tuple[PreparedStatement, Result | None] | None = None
+        """The last statement that ran in place of the unnamed portal, and its result unless it failed."""
+
+    def portal(self, name: str) -> Portal | None:
+        """Return a portal. The unnamed one is made late for a client that executes a finished statement again."""
+        if not name and name not in self.portals and self.finished is not None:
+            (prepared, result), self.finished = self.finished, None
+            made = self.portals[name] = Portal(name, prepared, (), done=True)
+            if result is not None and result.columns is not None:
+                made.hold(result)
+                made.buffer = []
+        return self.portals.get(name)
 
     @property
     def any_unfinished(self) -> bool:
@@ -26,6 +40,8 @@ class OpenQueries:
 
     def close_portal(self, name: str) -> None:
         """Forget a portal, or a cursor; no error if there is none."""
+        if not name:
+            self.finished = None
         cursor = self.cursors.pop(name, None)
         if cursor is not None and cursor.persisted:
             cursor.block.release()
@@ -42,6 +58,7 @@ class OpenQueries:
 
     def end(self) -> None:
         """Drop the portals and cursors that end with the transaction."""
+        self.finished = None
         for name in list(self.portals):
             self.close_portal(name)
         self.cursors = {name: cursor for name, cursor in self.cursors.items() if cursor.persisted}
@@ -75,6 +92,7 @@ class OpenQueries:
 
     async def drop_after(self, depth: int) -> None:
         """Close the queries opened under more than `depth` savepoints, for ROLLBACK TO."""
+        self.finished = None
         await _drop_after(self.cursors, depth)
         await _drop_after(self.portals, depth)
 
