@@ -12,6 +12,7 @@ from txndb.ranges import keys
 from txndb.ranges.state import RangeState
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
+from txndb.storage import mvcc
 from txndb.versions import Since
 
 ROWS = 40
@@ -82,6 +83,34 @@ def test_a_dropped_table_stays_while_a_backup_protects_it() -> None:
     assert pairs(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
     world.wait(3)
     assert versions(world) == {0}
+
+
+def test_neither_a_new_cluster_nor_a_split_starts_a_walk_over_versions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.ROUNDS_PER_TTL", 1)
+    walks, gc = [], mvcc.gc
+
+    def counted(reader, batch, start, end, *others, **limits):
+        walks.extend([start] * (start < end))
+        return gc(reader, batch, start, end, *others, **limits)
+
+    monkeypatch.setattr(mvcc, "gc", counted)
+    world = with_table(LeaseWorld())
+    period_s = world.node(1).limits.versions_us / 1e6
+    world.at(1, "UPDATE t SET k = k")
+    world.wait(period_s - world.loop.now_us / 1e6)
+    assert not walks
+    for _ in range(round(20 * period_s)):
+        if not walks:
+            world.wait(0.1)
+    assert walks
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (20)")
+    walks.clear()
+    world.wait(period_s / 2)
+    assert not walks
+    world.wait(period_s)
+    assert len(set(walks)) == 2 and versions(world) == {ROWS}
 
 
 def test_older_members_delete_a_large_table_key_by_key() -> None:

@@ -9,6 +9,8 @@ Invariants:
 3. A range is measured again when it may have lost versions: it may be small enough to merge.
 4. A range's outcomes are walked once in each period of their TTL, so that each is examined about twice in its life.
 5. A retired span is cleared only under a threshold above its retirement: no read of the time before is served then.
+6. A walk over a range's versions begins at most `ROUNDS_PER_TTL` times in their TTL. A split or a new leader does not
+   start one: the replicated threshold tells when the last one began.
 """
 
 from __future__ import annotations
@@ -58,6 +60,9 @@ class GarbageCollector:
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
+        self._begun: dict[RangeId, Timestamp] = {}
+        """For each range: the threshold of the last walk over its versions, which may not have ended."""
+        self._started_us = node.env.time.monotonic_us()
         self._outcomes_collected: dict[RangeId, Timestamp] = {}
         """For each range: the timestamp before which its outcomes were fully collected."""
 
@@ -135,11 +140,12 @@ class GarbageCollector:
                 waiter.set_result(effect)
 
     async def _collect(self, replica: Replica, command: GcCommand | OutcomeGcCommand) -> None:
+        first = command.start
         while (effect := await self._apply(replica, command)) is not None:
             if not effect.resume:
                 if isinstance(command, OutcomeGcCommand):
                     self._outcomes_collected[replica.range_id] = command.before
-                elif command.threshold:
+                elif command.threshold and command.end > first:
                     self._collected[replica.range_id] = (command.generation, command.threshold)
                     if replica.state is not None:
                         replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
@@ -167,16 +173,20 @@ class GarbageCollector:
         return effect if effect.verdict is Verdict.APPLIED else None
 
     def _versions(self, leaseholder: Leaseholder, now_us: int) -> GcCommand | None:
-        here, ttl_us = leaseholder.state.descriptor, self._node.limits.versions_us
-        threshold = self._threshold(here, now_us)
-        generation, known = self._collected.get(leaseholder.state.range_id, (0, Timestamp(0)))
-        if generation == here.generation and (
-            leaseholder.state.max_applied_ts < known
-            or threshold - known < make_timestamp(ttl_us // ROUNDS_PER_TTL)
-        ):
+        """Make the command that collects versions, if a walk is due."""
+        state, here = leaseholder.state, leaseholder.state.descriptor
+        threshold, period_us = self._threshold(here, now_us), self._node.limits.versions_us // ROUNDS_PER_TTL
+        generation, known = self._collected.get(here.range_id, (0, Timestamp(0)))
+        if generation == here.generation and state.max_applied_ts < known:
             return None
+        if threshold - self._begun.setdefault(here.range_id, state.gc_threshold) < make_timestamp(period_us):
+            return None
+        self._begun[here.range_id] = threshold
+        # The first period of a new cluster only sets the thresholds.
+        is_new = not state.gc_threshold and self._node.env.time.monotonic_us() < self._started_us + period_us
+        end = here.start if is_new else here.end
         return GcCommand(
-            leaseholder.term, here.generation, threshold, here.start, here.end, ROWS_MAX, EXAMINED_MAX
+            leaseholder.term, here.generation, threshold, here.start, end, ROWS_MAX, EXAMINED_MAX
         )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:
