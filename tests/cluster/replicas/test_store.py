@@ -11,6 +11,7 @@ import pytest
 
 from tests.cluster.storeworld import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, split
 from txndb.cluster.options import RaftOptions
+from txndb.cluster.replicas.store import EARLY_APPENDS_MAX
 from txndb.encoding.keys import data_span
 from txndb.errors import StoreError
 from txndb.ids import AttemptId, RangeId, Timestamp
@@ -72,6 +73,30 @@ def test_P5_a_right_half_that_a_message_created_begins_where_its_split_says() ->
     log = world.store.slots[RangeId(2)].log
     assert (log.first_index(), log.last_index()) == (RAFT_INITIAL_INDEX + 1, RAFT_INITIAL_INDEX)
     assert log.term(RAFT_INITIAL_INDEX) == RAFT_INITIAL_TERM
+
+
+def first_append_of_right_half(world: StoreWorld) -> list[bool]:
+    """Send it, and return for each answer whether it is a rejection."""
+    world.sent.clear()
+    entry = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_NORMAL, b"")
+    world.step(2, Append(ME, FIRST, TERM, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, [entry], 0, 0))
+    world.settle()
+    return [message.rejected for message in world.sent if isinstance(message, AppendResponse)]
+
+
+def test_a_follower_that_is_late_with_a_split_asks_for_no_snapshot_of_the_right_half() -> None:
+    world = StoreWorld(WHOLE)
+    assert first_append_of_right_half(world) == []
+    world.append(1)
+    world.append(1, split(b"m", 2))
+    world.settle()
+    assert first_append_of_right_half(world) == [False]
+
+
+def test_a_follower_that_never_gets_a_split_asks_for_a_snapshot_in_the_end() -> None:
+    world = StoreWorld(WHOLE)
+    answers = [first_append_of_right_half(world) for _ in range(EARLY_APPENDS_MAX + 1)]
+    assert answers == [[]] * EARLY_APPENDS_MAX + [[True]]
 
 
 def test_P5_what_replaced_a_replica_at_its_birth_votes_alone() -> None:

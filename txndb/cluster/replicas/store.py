@@ -94,6 +94,8 @@ from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import RaftLog
 
 WAKE_MIN_US = 50
+EARLY_APPENDS_MAX = 20
+"""A right half waits for its split during this many appends, which come a heartbeat apart."""
 
 
 class StoreNode(Protocol):
@@ -140,6 +142,7 @@ class Slot:
     """A replica together with its state in the flush loop."""
 
     __slots__ = (
+        "early_appends",
         "gone",
         "idle",
         "incoming",
@@ -172,6 +175,7 @@ class Slot:
         """Completes when the outstanding Ready is finished."""
         self.partial: RangeDescriptor | None = None
         """The descriptor of a snapshot whose chunks are being written in place."""
+        self.early_appends = 0
         self.gone = False
 
     @property
@@ -379,8 +383,19 @@ class Store:
             return  # snapshots are stepped by `on_snapshot`, when their data has arrived
         if not self._takes_data and isinstance(message, Append) and self._refuses(message.entries):
             return
+        if slot.replica.state is None and self._awaits_split(slot, message):
+            return
         slot.replica.step(message)
         self._process_outputs(slot)
+
+    @staticmethod
+    def _awaits_split(slot: Slot, message: AnyMessage) -> bool:
+        """Return whether to drop the first append of a right half, whose split this node may be about to apply. A
+        rejection would make the leader send a snapshot of data that is here already. It repeats the append instead."""
+        if not isinstance(message, Append) or message.prev_index != RAFT_INITIAL_INDEX:
+            return False
+        slot.early_appends += 1
+        return slot.early_appends <= EARLY_APPENDS_MAX
 
     def _refuses(self, entries: Iterable[Entry]) -> bool:
         """Return whether a node that takes no data drops these entries. An entry that most replicas drop holds up all
