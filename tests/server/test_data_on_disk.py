@@ -70,6 +70,21 @@ def test_the_engine_says_when_it_is_behind_and_takes_writes_all_the_same(tmp_pat
         assert not engine.is_behind()
 
 
+def test_a_bulk_load_puts_compactions_off_until_it_has_ended(tmp_path) -> None:
+    def compacts_at() -> int:
+        newest = max(tmp_path.glob("OPTIONS-*")).read_text()
+        return int(re.findall(r"level0_file_num_compaction_trigger=(\d+)", newest)[0])
+
+    now_s = 0.0
+    with closing(rocks.RocksEngine(str(tmp_path), monotonic_s=lambda: now_s)) as engine:
+        for pause_s, files in ((10, 4), (10, 4), (1, 16), (1, 16)):
+            now_s += pause_s
+            engine.flush_memtables()
+            assert not engine.is_behind() and compacts_at() == files
+        now_s += rocks.BULK_S
+        assert not engine.is_behind() and compacts_at() == 4
+
+
 def test_the_cache_fits_a_container(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(cachesize, "_CGROUPS", tmp_path)
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")

@@ -26,7 +26,9 @@ from __future__ import annotations
 
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from operator import itemgetter
 from typing import Final
 
@@ -61,6 +63,11 @@ BACKLOG_MAX: Final = {
     "rocksdb.estimate-pending-compaction-bytes": 64 << 30,
 }
 """The engine is behind with this much unfinished background work. RocksDB's own defaults are much the same."""
+LEVEL0_FILES: Final = 4
+LEVEL0_FILES_IN_BULK: Final = 16
+"""Level 0 is compacted at this many files. Each compaction rewrites all of the next level, so a bulk load has fewer."""
+BULK_S: Final = 4.0
+"""Memtables that fill this quickly are taken for a bulk load."""
 STEPS_BEFORE_SEEK: Final = 6
 _END: Final = itemgetter(1)
 _OUT_OF_REACH: Final = 1 << 20
@@ -75,9 +82,13 @@ class RocksEngine:
         path: str,
         on_read_failure: Callable[[BaseException], None] = lambda error: None,
         cache_bytes: int = CACHE_BYTES_MIN,
+        monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._db = _open(path, _options(cache_bytes))
         self._may_be_behind = True
+        self._monotonic_s = monotonic_s
+        self._bulk_until_s = 0.0
+        self._level0_files = LEVEL0_FILES
         self._on_read_failure = on_read_failure
         self._path = path
         self._lock = threading.Lock()
@@ -205,9 +216,22 @@ class RocksEngine:
             raise self._poison("a memtable flush", error) from error
         self._unflushed_bytes = 0
         self._may_be_behind = True
+        now_s = self._monotonic_s()
+        if now_s < self._bulk_until_s:
+            self._compact_at(LEVEL0_FILES_IN_BULK)
+        self._bulk_until_s = now_s + BULK_S
+
+    def _compact_at(self, files: int) -> None:
+        if files != self._level0_files and not self._closed:
+            self._level0_files = files
+            with suppress(Exception):  # no data depends on it, and a broken disk fails the next write
+                self._db.set_options({"level0_file_num_compaction_trigger": str(files)})
 
     def is_behind(self) -> bool:
-        """Only a new memtable adds to the backlog, so RocksDB is not asked again once it has worked all of it off."""
+        """Only a new memtable adds to the backlog, so RocksDB is not asked again once it has worked all of it off. The
+        compaction that a bulk load has put off starts here."""
+        if self._monotonic_s() >= self._bulk_until_s:
+            self._compact_at(LEVEL0_FILES)
         if not self._may_be_behind or self._closed:
             return False
         backlog = {name: int(self._db.property_value(name) or 0) for name in BACKLOG_MAX}
@@ -357,6 +381,7 @@ def _options(cache_bytes: int) -> Options:
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(64)
+    options.set_level_zero_file_num_compaction_trigger(LEVEL0_FILES)
     options.set_level_zero_slowdown_writes_trigger(_OUT_OF_REACH)
     options.set_level_zero_stop_writes_trigger(_OUT_OF_REACH)
     options.set_soft_pending_compaction_bytes_limit(0)
