@@ -102,6 +102,21 @@ def test_a_client_reads_any_body_or_says_so(messages: list[tuple[int, bytes]]) -
     assert len(backend.BackendParser().feed(stream)) == len(messages)
 
 
+@given(st.lists(st.none() | st.binary(max_size=9), max_size=12), st.integers(1, 99))
+def test_joined_copy_data_keeps_its_bytes_and_its_place(bodies: list[bytes | None], size: int) -> None:
+    stream = b"".join(b"c\0\0\0\4" if b is None else b"d" + struct.pack("!I", len(b) + 4) + b for b in bodies)
+    stream += b"d\0\0\0\3"
+    parser = frontend.FrontendParser()
+    parser.feed(STARTUP)
+    parser.join_copy_data()
+    *got, last = [one for at in range(0, len(stream), size) for one in parser.feed(stream[at : at + size])]
+    flat = [x for one in got for x in (one.data if isinstance(one, frontend.CopyData) else [None])]
+    assert flat == [x for body in bodies for x in ([None] if body is None else body)]
+    assert isinstance(last, Malformed)
+    if size >= len(stream) and None not in bodies:
+        assert len(got) <= 1
+
+
 def test_a_bad_length_stops_the_stream() -> None:
     parser = started()
     got = parser.feed(frontend.SYNC + b"Q\0\0\0\3")

@@ -24,6 +24,7 @@ import msgspec
 
 from txndb.errors import ProtocolError, TxndbError, sql_error
 
+_unpack_header = struct.Struct("!BI").unpack_from
 unpack_u32 = struct.Struct("!I").unpack_from
 unpack_i32 = struct.Struct("!i").unpack_from
 unpack_u16 = struct.Struct("!H").unpack_from
@@ -113,6 +114,19 @@ def _transcoding_decoder(
     return decode
 
 
+def _joined_bodies(data: bytes, at: int, length_max: int) -> tuple[bytes, int]:
+    """Join the bodies of the complete and valid messages of one type from `at` on, and return where they end."""
+    bodies, kind, end = [], data[at], len(data)
+    while end - at >= HEADER_BYTES:
+        found, length = _unpack_header(data, at)
+        stop = at + 1 + length
+        if found != kind or stop > end or not 4 <= length <= length_max:
+            break
+        bodies.append(data[at + HEADER_BYTES : stop])
+        at = stop
+    return b"".join(bodies), at
+
+
 class Framer(Generic[M]):
     """Splits a stream into messages and decodes them. `length_limits` has the largest length field for each type."""
 
@@ -125,6 +139,7 @@ class Framer(Generic[M]):
         "_length_limits",
         "_need",
         "_utf8_decoders",
+        "joined_kind",
     )
 
     def __init__(self, decoders: dict[int, Decoder[M]], length_limits: dict[int, int]) -> None:
@@ -136,6 +151,8 @@ class Framer(Generic[M]):
         self._drop_max = 0
         self._dropping = 0
         self._utf8_decoders = decoders
+        self.joined_kind = -1
+        """Consecutive messages of this type that arrive together are decoded as one."""
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
         """From now on, transcode message bodies to UTF-8 with `convert(kind, body)`. None turns transcoding off."""
@@ -196,7 +213,11 @@ class Framer(Generic[M]):
                 self._need = 1 + length
                 break
             try:
-                out.append(self._decoders[kind](data, at + HEADER_BYTES, stop))
+                if kind == self.joined_kind:
+                    body, stop = _joined_bodies(data, at, length_limits[kind])
+                    out.append(self._decoders[kind](body, 0, len(body)))
+                else:
+                    out.append(self._decoders[kind](data, at + HEADER_BYTES, stop))
             except (ValueError, IndexError, struct.error) as error:
                 out.append(Malformed(decode_error(kind, error), False, chr(kind)))
             at = stop

@@ -316,6 +316,10 @@ class FrontendParser:
         """Allow full-size messages, now that the peer is authenticated."""
         self._framer.trust_peer(self._length_limits)
 
+    def join_copy_data(self) -> None:
+        """From now on, return consecutive CopyData messages as one. Many clients send one for each line."""
+        self._framer.joined_kind = ord("d")
+
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
         """Turn transcoding of the peer's strings on or off; see `Framer.convert_strings`."""
         self._framer.convert_strings(convert)

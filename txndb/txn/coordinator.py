@@ -797,7 +797,7 @@ class Transaction(Reads, Upgrading):
                 groups = [(descriptor, [(key, values[key]) for key in its]) for descriptor, its in found]
             todo = []
             for descriptor, pairs in groups:
-                request = api.Ingest(self.meta, self.token_for(descriptor), pairs, at)
+                request = api.Ingest(self.meta, b"" if at else self.token_for(descriptor), pairs, at)
                 response = await self._sender.send(pairs[0][0], request, deadline_us)
                 if isinstance(response, api.Moved):
                     todo += pairs

@@ -12,9 +12,35 @@ from txndb.sql.types import DEFAULT_CONTEXT, text_parser
 from txndb.sql.types.core import type_by_oid
 
 TEXTS = {
-    "int2": ("1", "0", "-3", "007", "9999", "32768", " 5", "", "٣"),
-    "int4": ("1", "-3", "999999999", "2147483648", "1_0", "+4"),
-    "int8": ("1", "999999999999999999", "9223372036854775808", "1\n2"),
+    "int2": ("1", "0", "-3", "007", "9999", "32767", "32768", "-32768", "-32769", " 5", "", "٣"),
+    "int4": (
+        "1",
+        "-3",
+        "999999999",
+        "2147483648",
+        "1_0",
+        "+4",
+        "1,2",
+        "1.0",
+        "1e3",
+        "-0",
+        "null",
+        "[1",
+        "2]",
+        "\t7\r\n",
+        " ",
+    ),
+    "int8": (
+        "1",
+        "999999999999999999",
+        "9223372036854775807",
+        "9223372036854775808",
+        "-9223372036854775808",
+        "-9223372036854775809",
+        "9" * 30,
+        "9" * 5000,
+        "1\n2",
+    ),
     "float8": ("1", "-2.5", ".5", "5.", "1e3", "NaN", "1-2", "-", "", "1_0", "-0", "1\n"),
     "numeric": ("1.25", "-7.00", "-0.00", "0.10", "12345.00", "1.255", "1", "1.25\n1.25", "", "NaN"),
     "date": ("2024-01-31", "2023-02-29", "0001-01-01", "0000-01-01", "2024-1-3", "20240131", "infinity"),
@@ -56,7 +82,7 @@ def test_like_one_by_one(name: str) -> None:
     parse = text_parser(column_type)
     parse_column = column_parser(column_type, parse)
     random = Random(1)
-    for _ in range(200):
+    for _ in range(500):
         column = random.choices((*TEXTS[name], None), k=random.randrange(1, 4))
         try:
             expected = [None if text is None else parse(text, DEFAULT_CONTEXT) for text in column]

@@ -96,3 +96,14 @@ def test_an_index_that_others_know_is_not_written_in_advance(client, url, end, l
     with psycopg.connect(url, autocommit=True) as other:
         other.execute("VACUUM")
         assert counts(other) == (left, left)
+
+
+def test_rows_without_a_primary_key_get_row_ids_of_their_own(client):
+    client.execute("DROP TABLE t; CREATE TABLE t (k int, v int); INSERT INTO t VALUES (0, 0)")
+    load(client)
+    client.execute("INSERT INTO t VALUES (0, 0)")
+    load(client, "1\t-1\n")
+    assert counts(client) == (ROWS + 3, ROWS + 3)
+    client.execute("TRUNCATE t")
+    load(client)
+    assert client.execute("SELECT k FROM t").fetchall() == [(n,) for n in range(ROWS)]

@@ -185,6 +185,7 @@ class PgStream(asyncio.Protocol):
     def trust_client(self) -> None:
         """Allow full-size messages, now that the client has logged in."""
         self._parser.trust_peer()
+        self._parser.join_copy_data()
 
     def set_client_encoding(self, client_encoding: str) -> None:
         """Transcode the client's text from and to this encoding from now on."""

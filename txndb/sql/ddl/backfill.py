@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from itertools import chain, islice, zip_longest
+from itertools import chain
 from operator import itemgetter
 from typing import Any
 
@@ -33,6 +33,7 @@ from txndb.sql.ddl.index_columns import (
     reserve_position,
     with_new_column,
 )
+from txndb.sql.ddl.seen_keys import SeenKeys
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
@@ -234,8 +235,7 @@ class NewEntries:
         self._codec = codec
         self._indexes = indexes
         self._duplicate = duplicate
-        self._seen: dict[bytes, None] = {}
-        """This is a dict because Python's garbage collector would traverse a set."""
+        self._seen = {index.id: SeenKeys() for index in indexes}
 
     def of(self, rows: list[Row]) -> list[Write]:
         """Return the index entries for a batch of rows. Raise 23505 for the first row with a duplicate key."""
@@ -255,7 +255,7 @@ class NewEntries:
                 if not (index.unique or index.index.deferral) or index.index.operators:
                     continue
                 keys = list(map(_KEY, writes)) if index.unique else _unique_keys(index, held)
-            if (place := self._known(keys)) is not None:
+            if (place := self._known(index, keys)) is not None:
                 taken.append(([at for at, row in enumerate(rows) if index.holds(row)][place], index))
         if taken:
             at, index = min(taken, key=_KEY)
@@ -266,19 +266,15 @@ class NewEntries:
             made += [pair for row in rows for pair in derived.keys(row).items()]
         return made
 
-    def _known(self, keys: list[bytes]) -> int | None:
+    def _known(self, index: IndexCodec, keys: list[bytes]) -> int | None:
         """Record the keys as seen, and return the position of the first duplicate, if there is one."""
-        seen, before = self._seen, len(self._seen)
-        seen.update(dict.fromkeys(keys))
-        if len(seen) > UNIQUE_KEYS_MAX:
+        place = self._seen[index.id].add(keys)
+        if sum(map(len, self._seen.values())) > UNIQUE_KEYS_MAX:
             raise LimitError(
                 f"one statement cannot test more than {UNIQUE_KEYS_MAX} keys for uniqueness",
                 hint="Use CREATE UNIQUE INDEX CONCURRENTLY, or load the rows in parts.",
             )
-        if len(seen) == before + len(keys):
-            return None
-        added = list(islice(reversed(seen), len(seen) - before))[::-1]
-        return next(at for at, (key, new) in enumerate(zip_longest(keys, added)) if key != new)
+        return place
 
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:

@@ -197,12 +197,19 @@ class SequenceCache:
             return rowid
         return None
 
-    async def next_rowid(self, least: int) -> int:
-        """The next hidden row id, after taking a block."""
+    def cached_rowids(self, count: int) -> Sequence[int]:
+        """Take up to `count` of the hidden row ids that follow the last one in its block."""
+        block = self._blocks[ROWIDS]
+        rowids = block.values[block.used : block.used + count]
+        block.used += len(rowids)
+        return rowids
+
+    async def next_rowid(self, least: int, batch: int = 1) -> int:
+        """The next hidden row id, after taking a block that lasts for many batches of this size."""
         block = self._blocks[ROWIDS]
         async with block.lock:
             while (rowid := self.cached_rowid(least)) is None:
-                size = block.next_size(ROWID_BLOCK, self._monotonic_us())
+                size = max(block.next_size(ROWID_BLOCK, self._monotonic_us()), batch * BLOCK_GROWTH_MAX)
                 first = await take_block(self._kv, ROWID_KEY, size, 1)
                 block.values, block.used, block.taken_us = range(first, first + size), 0, self._monotonic_us()
             return rowid

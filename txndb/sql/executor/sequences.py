@@ -50,6 +50,14 @@ class SequenceState:
         """The next hidden row id, which is at least `floor`."""
         return self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor))
 
+    def next_rowids(self, count: int, floor: int) -> list[int]:
+        """The next `count` hidden row ids."""
+        rowids: list[int] = []
+        while len(rowids) < count:
+            rowids.append(self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor, count)))
+            rowids += self.cache.cached_rowids(count - len(rowids))
+        return rowids
+
     def nextval(self, sequence: SequenceDesc) -> int:
         drawn, at = self._drawn, self._replayed
         if drawn is not None and at < len(drawn) and drawn[at][0] == sequence.id:

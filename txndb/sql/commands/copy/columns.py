@@ -10,7 +10,9 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Annotated, Any, Final
+
+import msgspec
 
 from txndb.sql import types
 from txndb.sql.commands.copy.fields import Column
@@ -46,17 +48,17 @@ def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
     return parse_column
 
 
-def _integers(digits_max: int) -> Callable[[list[str]], list[Any] | None]:
-    """Return a bulk parser for texts of at most `digits_max` digits, which are always in range."""
+def _integers(bits: int) -> Callable[[list[str]], list[Any] | None]:
+    """Return a bulk parser for integers as JSON writes them, which msgspec reads several times as fast as `int`."""
+    bounds = msgspec.Meta(ge=-(1 << bits - 1), le=(1 << bits - 1) - 1)
+    decode = msgspec.json.Decoder(list[Annotated[int, bounds]]).decode
 
     def parse(texts: list[str]) -> list[Any] | None:
-        digits = "".join(texts)
-        if not (digits.isdigit() and digits.isascii()) or max(map(len, texts)) > digits_max:
-            return None
         try:
-            return list(map(int, texts))
-        except ValueError:  # an empty text
+            values: list[int] = decode(f"[{','.join(texts)}]")
+        except msgspec.DecodeError:
             return None
+        return values if len(values) == len(texts) else None  # a text may hold a comma
 
     return parse
 
@@ -140,9 +142,9 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 _PLAIN_NUMBERS: Final = re.compile(r"[0-9.\-]*")
 _FLOAT_DIGITS_SAFE: Final = 300
 _BULK: Final = {
-    20: _integers(18),
-    21: _integers(4),
-    23: _integers(9),
+    20: _integers(64),
+    21: _integers(16),
+    23: _integers(32),
     701: _floats,
     1082: _dates,
     1114: _timestamps(_STAMPS, datetime(2000, 1, 1)),

@@ -10,6 +10,7 @@ import csv
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import repeat
 from typing import Any, Final, Protocol
 
 from txndb.errors import sql_error
@@ -41,6 +42,14 @@ def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]]
     return list(zip(*rows, strict=True)) if set(map(len, rows)) == {width} else None
 
 
+def _split_by_column(records: list[str], delimiter: str, width: int) -> list[Sequence[Any]] | None:
+    """Split records at every delimiter, without making a list for each."""
+    if set(map(str.count, records, repeat(delimiter))) != {width - 1}:
+        return None
+    fields = delimiter.join(records).split(delimiter)
+    return [fields[at::width] for at in range(width)]
+
+
 def _with_null(column: Column, null: str) -> Column:
     """Replace the NULL string by None in a column of raw fields."""
     return [None if field == null else field for field in column] if null in column else column
@@ -59,11 +68,11 @@ class TextFields:
         delimiter, null = self._delimiter, self._null
         text = "\n".join(records)
         if "\\" not in text:
-            plain = _by_column([record.split(delimiter) for record in records], width)
-            return plain and [_with_null(column, null) for column in plain]
+            plain = _split_by_column(records, delimiter, width)
+            return plain and [_with_null(column, null) for column in plain] if null in text else plain
         if "\\" + delimiter in text or text[-1] == "\\":
             return _by_column([self.fields(record) for record in records], width)
-        raw = _by_column([record.split(delimiter) for record in records], width)
+        raw = _split_by_column(records, delimiter, width)
         return raw and [
             [None if f == null else f if "\\" not in f else _unescape(f) for f in column] for column in raw
         ]
@@ -128,7 +137,7 @@ class CsvFields:
         if any(self._quote in record for record in records):
             columns = _by_column(self._rows(records), width)
         else:
-            plain = _by_column([record.split(self._delimiter) for record in records], width)
+            plain = _split_by_column(records, self._delimiter, width)
             columns = plain and [_with_null(column, self._null) for column in plain]
         if columns and (True in self._force_not_null or True in self._force_null):
             return [self._apply_force(column, at) for at, column in enumerate(columns)]

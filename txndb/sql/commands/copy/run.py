@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from operator import add
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -22,7 +24,7 @@ from txndb.errors import (
 )
 from txndb.sql import types
 from txndb.sql.binder.targets import has_instead, view_as_table
-from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import TableDesc, ViewDesc, is_rowid
 from txndb.sql.commands.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.layout import Layout, layout_of
@@ -35,7 +37,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.table import column_type
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Param, transform
+from txndb.sql.plan.expr import Call, Col, Expr, Param, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
@@ -266,7 +268,8 @@ def _stored_rows(found: Executable) -> Batch:
     the table's types already."""
     plan = found.plan.root
     assert isinstance(plan, InsertPlan) and isinstance(plan.source, ConstantRows)
-    cells = []
+    count = len(found.param_types)
+    cells: list[Expr] = []
     for cell in plan.source.exprs[0]:
         inner = cell
         while isinstance(inner, Call) and inner.cast:
@@ -275,8 +278,19 @@ def _stored_rows(found: Executable) -> Batch:
         cells.append(
             plain or transform(cell, lambda e: Col(e.type, e.index) if isinstance(e, Param) else None)
         )
-    count = len(found.param_types)
-    return batch_project(Codegen({at: at for at in range(count)}, 0), cells)
+    gen = Codegen({at: at for at in range(count + 1)}, 0)
+    rowid = next(filter(is_rowid, plan.table.columns), None)
+    if rowid is None:
+        return batch_project(gen, cells)
+    cells[rowid.position] = Col(column_type(rowid), count)
+    project, floor = batch_project(gen, cells), rowid.min_rowid
+
+    def with_rowids(rows: Any, params: Any, context: Any) -> Any:
+        """Hidden row ids are drawn together, as one more column."""
+        rowids = context.session.sequences.next_rowids(len(rows), floor)
+        return project(list(map(add, rows, zip(rowids))), params, context)
+
+    return with_rowids
 
 
 # --- TO
