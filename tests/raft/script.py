@@ -13,7 +13,7 @@ Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent,
     learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
     uninitialize N             N gives its state up
     silently COMMAND …         without its trace
-    snapshots fail|ok          whether snapshots arrive from now on
+    snapshots fail|ok|wait     whether snapshots arrive from now on; one that waits is never sent or reported
     isolate N | cut FROM>TO | heal | crash N | restart N | compact N INDEX
     hold N | release N         N's disk stalls: its Readies are begun and not finished
     status [N …] | log [N …] | lease N | peers N
@@ -101,7 +101,7 @@ class TracingCluster(Cluster):
 
     trace: list[str]
     beats = False
-    snapshots_fail = False
+    snapshots = "ok"
 
     def send(self, message: Message) -> None:
         if self.beats or not isinstance(message, Heartbeat | HeartbeatResponse):
@@ -109,9 +109,9 @@ class TracingCluster(Cluster):
         super().send(message)
 
     def on_snapshot_wanted(self, leader: Member, replica: ReplicaId) -> None:
-        if self.snapshots_fail:
+        if self.snapshots == "fail":
             leader.up.report_snapshot(replica, False, 0)
-        else:
+        elif self.snapshots == "ok":
             super().on_snapshot_wanted(leader, replica)
 
     def on_committed(self, member: Member, entries: Sequence[Entry]) -> None:
@@ -269,7 +269,7 @@ class RaftScript:
         self.cluster.heal()
 
     def _do_snapshots(self, mode: str) -> None:
-        self.cluster.snapshots_fail = mode == "fail"
+        self.cluster.snapshots = mode
 
     def _do_crash(self, number: str) -> None:
         self._member(number).crash()

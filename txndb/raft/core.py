@@ -729,6 +729,8 @@ class Raft:
             self.unquiesce(self._now_us)
             if peer.state is not State.SNAPSHOT:
                 self._want_snapshot(peer)
+        elif peer.state is State.SNAPSHOT:
+            self._probe_log_start(peer)
         elif peer.state is State.PROBE:
             peer.probe_sent = False
             self._sends_due = True
@@ -961,6 +963,14 @@ class Raft:
     def _want_snapshot(self, peer: Progress) -> None:
         peer.await_snapshot()
         self._snapshots_wanted.append(peer.replica)
+
+    def _probe_log_start(self, peer: Progress) -> None:
+        """Ask whether a peer can follow the log without its snapshot, which may wait long for its turn. It can if it
+        has applied the split that creates its range, or if only the report of the snapshot was lost."""
+        prev = self.log.first_index() - 1
+        self._messages.append(
+            Append(peer.replica, self.id, self.term, prev, self._term_at(prev), [], self.commit, self._now_us)
+        )
 
     @property
     def is_restoring(self) -> bool:

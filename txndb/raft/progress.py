@@ -4,8 +4,8 @@ Reference: Ongaro's dissertation §3.5 (nextIndex, matchIndex), §10.2.1 (pipeli
 
     PROBE ----- accepted -----> REPLICATE        PROBE: one append at a time, to find where the logs meet
       ^  ^------ rejected --------'  |           REPLICATE: a window of appends under way
-      |                              |           SNAPSHOT: its next entry is gone here; wait for the driver
-      '--- reported --- SNAPSHOT <---'
+      |                              |           SNAPSHOT: its next entry is gone here; wait for the driver, or until
+      '--- reported --- SNAPSHOT <---'           the peer accepts an empty append at the start of the log
 
 Invariants:
 1. match < next.
@@ -101,7 +101,7 @@ class Progress:
         self.next = max(next_index, self.match + 1)
 
     def await_snapshot(self) -> None:
-        """Send nothing until the driver reports."""
+        """Send no entries until the driver reports, or the peer proves that it can follow the log."""
         self.state = State.SNAPSHOT
         self._forget_inflight()
 
