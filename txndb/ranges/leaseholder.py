@@ -420,7 +420,7 @@ class Leaseholder:
                 self._end_overdue()
             return
         if self._commit_waits:
-            over = [not self.clock.wait_us_until_past(wait[0]) for wait in self._commit_waits]
+            over = [not self._commit_wait_us(wait[0]) for wait in self._commit_waits]
             due = [wait for wait, is_over in zip(self._commit_waits, over, strict=True) if is_over]
             self._commit_waits = [
                 wait for wait, is_over in zip(self._commit_waits, over, strict=True) if not is_over
@@ -435,7 +435,7 @@ class Leaseholder:
             self._end_overdue()
         # A clock that runs slower than the loop's may not have arrived yet, so wait again for the remainder.
         if self._commit_waits:
-            self._out.append(WakeIn(min(self.clock.wait_us_until_past(w[0]) for w in self._commit_waits)))
+            self._out.append(WakeIn(min(self._commit_wait_us(w[0]) for w in self._commit_waits)))
         self._waits.wake_for_delays()
 
     def _until_lease(self, handle: Handle, request: api.Request) -> None:
@@ -541,10 +541,17 @@ class Leaseholder:
         if self._waits.at_end:
             self._redispatch(self._waits.take_for_end_of(attempt))
 
+    def _commit_wait_us(self, at: Timestamp) -> int:
+        """Return how long to wait before looking again whether `at` is past, or 0 if it is (T3). A clock that may be
+        off by more than E cannot tell (T1). An abort has no timestamp, and never waits."""
+        if at and not self.clock.within_bound():
+            return LEASE_POLL_US
+        return self.clock.wait_us_until_past(at)
+
     def _after_commit_wait(
         self, at: Timestamp, entry: LockEntry | None, handles: list[Handle], response: api.Response
     ) -> None:
-        wait_us = self.clock.wait_us_until_past(at)
+        wait_us = self._commit_wait_us(at)
         if wait_us > 0:
             self._commit_waits.append((at, entry, handles, response))
             self._out.append(WakeIn(wait_us))
@@ -1483,7 +1490,7 @@ class Leaseholder:
                 written = [key for key, _ in effect.part]
                 for key in written:
                     entry.writes.pop(key, None)
-                if self.clock.wait_us_until_past(at) <= 0:  # the part is visible (T3)
+                if self._commit_wait_us(at) <= 0:  # the part is visible (T3)
                     self.locks.release_below(entry, written, effect.resume)
                     self._drain_locks()
             self._after_commit_wait(at, None, proposal.handles, api.Resolved(descriptor.start, effect.resume))
