@@ -11,7 +11,7 @@ import pytest
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import index_prefix
-from txndb.errors import KeyExistsError, UnavailableError
+from txndb.errors import KeyExistsError, OutcomeUnknownError, UnavailableError
 from txndb.ranges import api
 from txndb.txn import recovery
 from txndb.txn.api import Lock, Txn
@@ -174,6 +174,21 @@ def test_M7_a_commit_that_no_leader_has_taken_fails_definitely(
     survivor.sender.deadline_us = lambda timeout_us=5_000_000: deadline_us(timeout_us)  # type: ignore[method-assign]
     with pytest.raises(UnavailableError):
         world.run(txn.commit())
+
+
+def test_M7_a_commit_that_a_leader_takes_after_its_quorum_is_lost_may_still_happen(world: Cluster) -> None:
+    """The leader's lease outlasts its followers, so it proposes the write. To report a failure would be wrong."""
+    leader = world.node(1)
+    for number in (2, 3):
+        world.hosts[number - 1].kill()
+    txn = leader.begin()
+    txn.put(A, b"1")
+    deadline_us = leader.sender.deadline_us
+    leader.sender.deadline_us = lambda timeout_us=5_000_000: deadline_us(timeout_us)  # type: ignore[method-assign]
+    with pytest.raises(OutcomeUnknownError):
+        world.run(txn.commit())
+    world.restart(2)
+    assert world.read(1) == [b"1", None, None, None]
 
 
 @pytest.mark.parametrize("step", [api.Bequeath, api.Recover, api.Release], ids=lambda step: step.__name__)
