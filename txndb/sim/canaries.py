@@ -25,7 +25,7 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.sim.options import SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.options import LATE_WRITE, SQL_WORKLOADS, WORKLOADS, WorldOptions
 from txndb.sim.run import Request, commit, run_seed
 from txndb.sim.world import Report
 
@@ -102,6 +102,8 @@ CANARIES: Final = tuple(
         ("M8", "recovery aborts a parallel commit without a fence"),
         ("M8-keys", "recovery commits when the first key is prepared, at its bound"),
         ("M8-order", "participants resolve before the decision is recorded"),
+        ("M8-wait", "a parallel commit is answered before commit wait is over", (), (), True),
+        ("M8-catalog", "catalog leases do not bound the prepares of a parallel commit", (), (LATE_WRITE,)),
         ("B1", "a query reads at the timestamp of a batch that began before it arrived", (), ("batches",)),
         ("B2", "members are answered before their batch commits", (), ("batches",)),
         ("B2-order", "a member goes on although another has changed what it read", (), ("batches",)),
@@ -112,7 +114,7 @@ CANARIES: Final = tuple(
         ("R1", "commits go on while a split is being proposed", SPLIT, (), False, ("C1",)),
         ("R3", "a token need not cover the spans of a commit", (), LOCKING, False, ("K1",)),
         ("R4", "a half without a write stays prepared after a split", ("split_prepared",)),
-        ("D1", "catalog leases do not bound commit timestamps", (), DDL),
+        ("D1", "catalog leases do not bound commit timestamps", (), (LATE_WRITE,)),
         ("D2", "DDL does not wait for the users of the old catalog", (), DDL),
         ("D2-version", "DDL commits on top of a version it did not see", (), DDL),
         ("D3", "a running user's lease grows although the version changed", (), DDL),
@@ -225,6 +227,7 @@ def catcher(request: Request, report: Report) -> str:
         ("state machine safety", "Raft's state machine safety"),
         ("catalog leases, invariant", "invariant of the catalog leases"),
         ("race: ", "columns of racing DDL"),
+        ("late write: ", "a write against a new constraint"),
         ("leases: ", "exclusion of leases"),
         ("promises: ", "promises of leaseholders"),
         ("placement: ", "rules of placement"),

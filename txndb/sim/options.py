@@ -79,9 +79,18 @@ EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "clock": ("clock_step",),
 }
 SCHEMA_RACE: Final = "schema_race"
-SQL_DATABASE_KINDS: Final = ("schema", "old_read", "split_prepared", "split_writing", SCHEMA_RACE, "backup")
+LATE_WRITE: Final = "late_write"
+SQL_DATABASE_KINDS: Final = (
+    "schema",
+    "old_read",
+    "split_prepared",
+    "split_writing",
+    SCHEMA_RACE,
+    LATE_WRITE,
+    "backup",
+)
 """Operator actions that need a whole SQL database: DDL on the workload's tables, historical reads, splits at a running
-transaction's keys, racing DDL, and backups."""
+transaction's keys, DDL that races with DDL or with a write, and backups."""
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
 """The actions of `txndb.sim.operators.feed`."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
@@ -251,7 +260,7 @@ def draw_options(
         validate_every_event=_is_small(nodes, clients, seconds),
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
-    options = _with_versions(_with_feed(options)) if sql and DATABASE in allowed else options
+    options = _with_later_actions(options) if sql and DATABASE in allowed else options
     return _with_rare(options, used) if rare else options
 
 
@@ -269,11 +278,30 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
+def _with_later_actions(options: WorldOptions) -> WorldOptions:
+    """Add the operator actions that are drawn from streams of their own."""
+    return _with_versions(_with_late_write(_with_feed(options)))
+
+
 def _with_feed(options: WorldOptions) -> WorldOptions:
     """Add COPY, NOTIFY and stale reads to some runs, unless clocks may break their bound."""
     if derive(options.seed, "options/feed").random() >= 0.15 or not options.real_time_holds:
         return options
     return msgspec.structs.replace(options, database_kinds=options.database_kinds + FEED_KINDS)
+
+
+def _with_late_write(options: WorldOptions) -> WorldOptions:
+    """Add writes that race with DDL to some runs. A race lasts for seconds, and needs a quorum without its gateway, so
+    it starts early and other faults are rare."""
+    if derive(options.seed, LATE_WRITE).random() >= 0.1 or SCHEMA_RACE in options.database_kinds:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (LATE_WRITE,) * max(1, len(options.database_kinds)),
+        database_every_us=min(options.database_every_us, 300_000),
+        catalog_lease_us=RACE_LEASE_US,
+        fault_every_us=2 * UNDISTURBED_EVERY_US,
+    )
 
 
 def _with_versions(options: WorldOptions) -> WorldOptions:

@@ -35,6 +35,7 @@ from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError,
 from txndb.limits import REPLICATION_FACTOR
 from txndb.sim.broken import without
 from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
+from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import Core, Machinery, Parts, SimHost
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, stack_of
 from txndb.sim.machine.network import Network
@@ -170,7 +171,11 @@ class World:
             page_rows=options.page_rows,
             raft=options.raft,
             policy=Policy(settings=options.settings),
-            promises=Promises(self.loop.problems.append, clocks_hold=options.real_time_holds),
+            promises=Promises(
+                self.loop.problems.append,
+                lambda: EPOCH_US + self.loop.now_us,
+                clocks_hold=options.real_time_holds,
+            ),
         )
 
     # --- the run --------------------------------------------------------------------------------------------------

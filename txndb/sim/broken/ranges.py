@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import msgspec
+
 from txndb.clock import Clock
 from txndb.ids import Timestamp
 from txndb.ranges import api
-from txndb.ranges.leaseholder import Leaseholder
+from txndb.ranges.leaseholder import NEWEST, Leaseholder
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
 from txndb.ranges.locks import LockEntry, LockTable, Waiter
 from txndb.ranges.replica import Replica
@@ -16,6 +18,7 @@ from txndb.sim.broken.variants import Variant
 
 _before_snapshot = Leaseholder._before_snapshot
 _known_outcome = Leaseholder._known_outcome
+_on_prepare = Leaseholder._on_prepare
 _on_validate = Leaseholder._on_validate
 _propose_entry = Leaseholder._propose_entry
 _open = LockTable.open
@@ -44,6 +47,11 @@ def _validate_without_looking(self: Leaseholder, request: api.Validate, handle: 
     answer = _on_validate(self, request, handle)
     self.read_ts = before
     return api.Ok() if isinstance(answer, api.Wounded) else answer
+
+
+def _prepare_at_any_time(self: Leaseholder, request: api.Prepare, handle: Any) -> Any:
+    """M8: the prepare of a parallel commit may fix its bound after the end of the catalog lease."""
+    return _on_prepare(self, msgspec.structs.replace(request, not_after=NEWEST), handle)
 
 
 def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:
@@ -143,6 +151,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M3": [Variant(Leaseholder, "_bound", lambda self, candidate: candidate)],
     "M4": [Variant(Leaseholder, "_on_validate", _validate_without_looking)],
     "M8": [Variant(RangeState, "undecided", lambda self, attempt: None)],
+    "M8-catalog": [Variant(Leaseholder, "_on_prepare", _prepare_at_any_time)],
     "S1": [
         Variant(Leaseholder, "_before_snapshot", _snapshot_leaves_no_trace),
         Variant(LockTable, "committing", lambda self, start, end, at: []),

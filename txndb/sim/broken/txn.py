@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.ids import Timestamp, Token
+from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
 from txndb.txn import recovery
 from txndb.txn.api import Lock
@@ -80,6 +81,12 @@ async def _fence_first_key(
     return await _fence(sender, attempt, keys[:1], deadline_us)
 
 
+async def _answer_at_once(self: Commit, at: Timestamp) -> api.Outcome:
+    """M8: a parallel commit is answered without commit wait."""
+    self._undecided = True
+    return api.Outcome(api.COMMITTED, at, [])
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "T4": [Variant(Commit, "_candidate", _candidate_by_clock)],
     "T5": [Variant(Commit, "_candidate", _candidate_by_clock)],
@@ -89,6 +96,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M7": [Variant(recovery, "recover", _drop_prepared)],
     "M8-order": [Variant(Finisher, "finish", _resolve_at_once)],
     "M8-keys": [Variant(recovery, "fence", _fence_first_key)],
+    "M8-wait": [Variant(Commit, "_after_commit_wait", _answer_at_once)],
     "passed": [Variant(Transaction, "validate_optimistic", lambda self, at: asyncio.sleep(0))],
     "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_every_read)],
 }

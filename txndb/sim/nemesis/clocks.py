@@ -22,7 +22,7 @@ async def clock_step(scene: Scene) -> None:
 
 async def clock_unsure(scene: Scene) -> None:
     """A clock's source says that it may be off by more than E, and soon it is: the node must not serve (rule T1)."""
-    host = scene.any_host()
+    host = scene.busiest() if scene.rng.random() < 0.5 else scene.any_host()
     if host.clock.beyond or not host.ready:
         return  # a node that is joining would have E raised for it
     off_us = _drawn_us(scene)

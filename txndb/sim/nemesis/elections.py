@@ -17,6 +17,8 @@ _LOOKS_US: Final = 3_000_000
 """The longest time to wait for an election."""
 _TRANSFER_US: Final = 200_000
 _REIGNS_MAX: Final = 8
+_CATCH_UP_S: Final = 0.5
+"""In this time a silenced node connects again and gets the log, and the leader serves some reads."""
 _COMMIT_LOOKS_MAX: Final = 2_000
 
 
@@ -90,8 +92,8 @@ async def voters_restart(scene: Scene) -> None:
 
 
 async def lost_handover(scene: Scene) -> None:
-    """Silence the target of a handover, so that another replica leads first. Then silence that one, so that the target
-    may lead with a stale handover, which it must ignore (rule L4)."""
+    """Silence the target of a handover, so that another replica leads first. Then let the target catch up, and silence
+    one leader after another until it is elected. It then has a stale handover, which it must ignore (rule L4)."""
     found = await _next_transferee(scene)
     if found is None:
         return
@@ -100,14 +102,16 @@ async def lost_handover(scene: Scene) -> None:
     scene.note(f"n{heir.machine} inherits range {range_id} for term {term}, unheard")
     scene.network.block(silent)
     try:
-        between = await _next_leader(scene, range_id, term - 1)
-        if between is None:
-            return
-        host, term = between
-        await scene.lasts()
-        silent = _silence(scene, host, range_id, term, silent)
-        await _next_leader(scene, range_id, term)
-        await scene.lasts()
+        term -= 1
+        for _ in range(_REIGNS_MAX):
+            between = await _next_leader(scene, range_id, term)
+            if between is None or between[0] is heir:
+                return
+            host, term = between
+            scene.network.unblock(silent)
+            silent = []
+            await asyncio.sleep(_CATCH_UP_S)
+            silent = _silence(scene, host, range_id, term, silent)
     finally:
         scene.network.unblock(silent)
 

@@ -3,9 +3,9 @@
 It splits ranges at random keys, transfers leases, and restarts nodes gracefully, sometimes with a power loss right
 after the close, which must lose nothing. It adds and drops indexes and columns on any workload's tables
 (`txndb.sim.operators.schemaactor`), races two changes of one table while one gateway is away
-(`txndb.sim.operators.schemarace`), and repeats historical reads during garbage collection
-(`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with bounded staleness
-(`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one.
+(`txndb.sim.operators.schemarace`) or a change with a write (`txndb.sim.operators.latewrite`), and repeats historical
+reads during garbage collection (`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with
+bounded staleness (`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one.
 
 It has its own schedule, so that the nemesis draws the same faults with or without it.
 """
@@ -25,10 +25,11 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.backups import BackupActor
 from txndb.sim.operators.feed import Feed
+from txndb.sim.operators.latewrite import LateWrite
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
-from txndb.sim.options import FEED_KINDS, WorldOptions
+from txndb.sim.options import FEED_KINDS, LATE_WRITE, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.trace import Trace
 from txndb.versions import BINARY_VERSION
@@ -59,6 +60,7 @@ class Operator:
             if set(FEED_KINDS).isdisjoint(options.database_kinds)
             else Feed(hosts, options, trace, problem)
         )
+        self._late = LateWrite(hosts, trace, problem) if LATE_WRITE in options.database_kinds else None
         self._hosts = hosts
         self._schedule = schedule
         self._trace = trace
@@ -80,6 +82,7 @@ class Operator:
             "old_read": self._past.act,
             "upgrade": self._upgrade,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
+            **({LATE_WRITE: self._late.act} if self._late else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
         }
 
@@ -87,6 +90,8 @@ class Operator:
         """Create what the actions need, before the faults begin."""
         if self._feed is not None:
             await self._feed.set_up(client)
+        if self._late is not None:
+            await self._late.set_up(client)
 
     async def run(self) -> None:
         """One action after another, when the schedule says so, until cancelled. One of a kind at a time: an action

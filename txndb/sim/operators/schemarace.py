@@ -30,12 +30,32 @@ _COLUMNS: Final = (
     "SELECT table_name, column_name FROM information_schema.columns "
     "WHERE column_name LIKE 'raced%' ORDER BY table_name, column_name"
 )
-_HOSTS_MIN: Final = 3
+HOSTS_MIN: Final = 3
 """With fewer hosts, the absence of one loses the quorum."""
 _TIMEOUT_US: Final = 30_000_000
 _RETRY_S: Final = 0.02
 LEASES: Final = 2.0
 """A gateway stays away until the other change commits, but for at most this many lease durations."""
+
+
+@contextmanager
+def away(host: SimHost, hosts: list[SimHost], trace: Trace, *, cut_off: bool) -> Iterator[None]:
+    """A gateway is paused, or cut off from the other nodes."""
+    loop, network, incarnation = host.shared.loop, host.shared.network, host.incarnation
+    links = [link for o in hosts if o is not host for link in both(host.machine, o.machine)]
+    trace.note(loop.now_us, f"n{host.machine} is {'cut off' if cut_off else 'paused'} amid DDL")
+    if cut_off:
+        network.block(links)
+    elif incarnation is not None:
+        incarnation.pause()
+    try:
+        yield
+    finally:
+        if cut_off:
+            network.unblock(links)
+        elif incarnation is not None:
+            incarnation.resume()
+        trace.note(loop.now_us, f"n{host.machine} is back amid DDL")
 
 
 class SchemaRace:
@@ -52,7 +72,7 @@ class SchemaRace:
     async def act(self, rng: Random) -> None:
         """Run one race."""
         ready = [host for host in self._hosts if host.ready and not host.lost]
-        if len(ready) < _HOSTS_MIN:
+        if len(ready) < HOSTS_MIN:
             return
         self._acts += 1
         absent, other = rng.sample(ready, 2)
@@ -69,7 +89,7 @@ class SchemaRace:
                 table = tables[rng.randrange(len(tables))][0]
                 await late.execute("BEGIN")
                 await late.execute(self._add(table, "late"))
-                with self._away(absent, cut_off=cut_off):
+                with away(absent, self._hosts, self._trace, cut_off=cut_off):
                     await self._first(table, early, away_s)
                 await self._commit((table, self._column("late")), late, "COMMIT")
         except (TxndbError, ConnectionLostError) as error:
@@ -85,25 +105,6 @@ class SchemaRace:
 
     def _add(self, table: str, who: str) -> str:
         return f"ALTER TABLE {table} ADD COLUMN {self._column(who)} BIGINT DEFAULT {self._acts}"
-
-    @contextmanager
-    def _away(self, host: SimHost, *, cut_off: bool) -> Iterator[None]:
-        """A gateway is paused, or cut off from the other nodes."""
-        loop, network, incarnation = host.shared.loop, host.shared.network, host.incarnation
-        links = [link for o in self._hosts if o is not host for link in both(host.machine, o.machine)]
-        self._trace.note(loop.now_us, f"n{host.machine} is {'cut off' if cut_off else 'paused'} amid DDL")
-        if cut_off:
-            network.block(links)
-        elif incarnation is not None:
-            incarnation.pause()
-        try:
-            yield
-        finally:
-            if cut_off:
-                network.unblock(links)
-            elif incarnation is not None:
-                incarnation.resume()
-            self._trace.note(loop.now_us, f"n{host.machine} is back amid DDL")
 
     async def _first(self, table: str, early: SimConnection, away_s: float) -> None:
         """The schema change of the node that stays reachable."""

@@ -7,6 +7,8 @@ replica applies sees it in any commit, or in any recovery:
 2. No participant resolves before the decision is recorded.
 3. Unless its own gateway asked for that, an attempt is not aborted at its prepared anchor if all its keys are ever
    prepared, whether earlier or later.
+4. A gateway settles an attempt only when true time has passed its timestamp. It answers its client at that moment, and
+   the anchor does not repeat the commit wait.
 """
 
 from __future__ import annotations
@@ -36,8 +38,10 @@ class Observed:
 class ParallelCommits:
     """The parallel commits of one world."""
 
-    def __init__(self, problem: Callable[[str], None]) -> None:
+    def __init__(self, problem: Callable[[str], None], is_early: Callable[[Timestamp], bool]) -> None:
+        """`is_early` tells whether a timestamp is known not to be past yet."""
         self._problem = problem
+        self._is_early = is_early
         self._attempts: dict[bytes, Observed] = {}
         self._forced: set[tuple[bytes, int]] = set()
         """The attempts whose abort a node has demanded, each with that node. This may precede the first prepare."""
@@ -48,7 +52,7 @@ class ParallelCommits:
             self._forced.add((request.attempt, sender))
 
     def on_proposal(self, name: str, command: Command) -> None:
-        """A leaseholder has proposed a command (promise 2)."""
+        """A leaseholder has proposed a command (promises 2 and 4)."""
         if isinstance(command, PrepareCommand) and command.parallel:
             self._attempts.setdefault(command.txn.attempt, Observed(command.txn.gateway))
         elif isinstance(command, OnePhaseCommand):  # a late copy, which may commit the attempt by itself
@@ -59,6 +63,8 @@ class ParallelCommits:
             for one in command.settlements:
                 if not one.participants:
                     self._on_resolve(name, one.attempt)
+                elif self._is_early(one.at):
+                    self._report(name, one.attempt, f"is settled at {one.at}, which is not past yet")
 
     def _on_resolve(self, name: str, attempt: bytes) -> None:
         seen = self._attempts.get(attempt)

@@ -14,6 +14,8 @@ The promises for each range:
 4. No timestamp is used that lies above the leaseholder's own `latest` (rule T2).
 5. What was read or validated at a timestamp counts as read there: `read_ts` is not below it (rules S1, M4).
 6. The right half of a split knows of every version it has: its `max_applied_ts` is that of the left (rule T4).
+7. A read is answered only while true time lies between the leaseholder's `earliest` and `latest` (rule T1).
+8. A commit is reported only when true time has passed its timestamp (rules T1, T3).
 
 The watcher has no effect on a run.
 """
@@ -23,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from txndb.ids import RangeId, Timestamp
+from txndb.ids import RangeId, Timestamp, make_timestamp
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
 from txndb.ranges import api
@@ -37,7 +39,7 @@ from txndb.ranges.command import (
 )
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Handle, Leaseholder
-from txndb.ranges.outputs import MergeApplied, Output, SendResponse
+from txndb.ranges.outputs import MergeApplied, Output, SendResponse, StartedServing
 from txndb.ranges.replica import QUIESCE_TICKS, Replica
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
@@ -48,18 +50,22 @@ from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
 class Promises:
     """The promises made in one world, across restarts and leader changes."""
 
-    def __init__(self, problem: Callable[[str], None], *, clocks_hold: bool) -> None:
-        """`problem` receives each violation. `clocks_hold` means that no clock is ever off by more than E."""
+    def __init__(
+        self, problem: Callable[[str], None], true_us: Callable[[], int], *, clocks_hold: bool
+    ) -> None:
+        """`problem` receives each violation, and `true_us` is a perfect wall clock. `clocks_hold` means that no clock
+        is ever off by more than E without saying so."""
+        self._true_us = true_us
         self._problem = problem
         self._clocks_hold = clocks_hold
-        self.parallel = ParallelCommits(problem)
+        self.parallel = ParallelCommits(problem, self._is_early)
         self._terms: dict[RangeId, tuple[int, str]] = {}
         """Range -> the latest term in which a read was answered, and by whom."""
         self._read_ts: dict[RangeId, Timestamp] = {}
         """Range -> the highest timestamp at which it may have been read."""
 
     def on_answer(self, name: str, holder: Leaseholder) -> None:
-        """A read was answered, or reads were validated (promises 1 and 2)."""
+        """A read was answered, or reads were validated (promises 1, 2 and 7)."""
         range_id = holder.state.range_id
         term, other = self._terms.get(range_id, (0, ""))
         if holder.term < term:
@@ -68,16 +74,33 @@ class Promises:
             )
         self._terms[range_id] = (holder.term, name)
         self._keeps_read_ts(name, holder)
+        earliest, latest = holder.clock.interval()
+        if self._clocks_hold and not earliest <= make_timestamp(self._true_us()) <= latest:
+            self._problem(
+                f"promises: {name} answers for range {range_id} by a clock that is off by more than E"
+            )
         # No more than `latest` was used (rule T2): a new leader's `read_ts` begins above every possible read.
         read = min(holder.read_ts, holder.clock.latest())
         if read > self._read_ts.get(range_id, 0):
             self._read_ts[range_id] = read
 
-    def on_bound(self, name: str, holder: Leaseholder, bound: Timestamp) -> None:
-        """Check a proposed bound (promise 3). A proposal from a leader that is deposed but does not know it yet never
-        commits, because its successor was elected without it."""
+    def on_serving(self, name: str, holder: Leaseholder) -> None:
+        """Check that a leaseholder may write (promise 2). A leader that is deposed but does not know it yet commits
+        nothing, because its successor was elected without it."""
         if holder.term >= self._terms.get(holder.state.range_id, (0, ""))[0]:
             self._keeps_read_ts(name, holder)
+
+    def on_committed(self, name: str, at: Timestamp) -> None:
+        """A leaseholder has reported a commit (promise 8)."""
+        if self._is_early(at):
+            self._problem(f"promises: {name} reports a commit at {at}, which is not past yet")
+
+    def _is_early(self, at: Timestamp) -> bool:
+        return self._clocks_hold and make_timestamp(self._true_us()) <= at
+
+    def on_bound(self, name: str, holder: Leaseholder, bound: Timestamp) -> None:
+        """Check a proposed bound (promises 2 and 3)."""
+        self.on_serving(name, holder)
         highest = max(holder.read_ts, holder.state.max_applied_ts)
         if bound <= highest:
             self._problem(
@@ -236,6 +259,7 @@ class WatchedReplica(Replica):
         sender = handle[0] if isinstance(handle, tuple) else node_of(self.replica_id)
         self._promises.parallel.on_request(sender, request)
         response = super().handle(request, handle)
+        self._on_response(response)
         if holder is not None and isinstance(response, api.Values | api.Rows | api.Ok):
             if isinstance(request, api.SnapshotGet | api.SnapshotScan | api.Validate):
                 self._promises.on_read(self._name, holder, request.at)
@@ -248,9 +272,19 @@ class WatchedReplica(Replica):
         """Inspect an output of the replica. An answer to a read is a promise."""
         if isinstance(output, MergeApplied):
             self._promises.on_merge(self.range_id, output.right.range_id)
-        if isinstance(output, SendResponse) and isinstance(output.response, api.Values | api.Rows):
-            if self.leaseholder is not None:
-                self._promises.on_answer(self._name, self.leaseholder)
+        holder = self._leaseholder
+        if isinstance(output, SendResponse):
+            self._on_response(output.response)
+            if holder is not None and isinstance(output.response, api.Values | api.Rows):
+                self._promises.on_answer(self._name, holder)
+        # The first snapshot read would raise `read_ts`, and so hide that it began too low.
+        if isinstance(output, StartedServing) and holder is not None:
+            if self._raft.lease_until_us > holder.clock.source.monotonic_us():
+                self._promises.on_serving(self._name, holder)
+
+    def _on_response(self, response: api.Response | None) -> None:
+        if isinstance(response, api.Outcome) and response.status == api.COMMITTED:
+            self._promises.on_committed(self._name, response.at)
 
     def apply(self, entries: Sequence[Entry]) -> None:
         self._known = self.state.max_applied_ts if self.state is not None else Timestamp(0)

@@ -1,0 +1,33 @@
+"""The watcher of parallel commits tells a gateway's own abort from that of a recovery."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.ranges.test_state import TERM, attempt, entry, load, meta, newborn
+from txndb.ids import Timestamp
+from txndb.ranges import api
+from txndb.ranges.command import AbortCommand, PrepareCommand
+from txndb.sim.watchers.parallel import ParallelCommits
+
+GATEWAY, OTHER = 1, 2
+
+
+@pytest.mark.parametrize("sender", [GATEWAY, OTHER], ids=["gateway", "recovery"])
+@pytest.mark.parametrize("asked_before", [0, 1], ids=["before the prepare", "after it"])
+def test_only_its_gateway_may_abort_a_prepared_commit(sender: int, asked_before: int) -> None:
+    """The request to abort may reach a replica before the prepare does, and be proposed after it."""
+    problems: list[str] = []
+    watcher, state = ParallelCommits(problems.append, lambda at: False), load(newborn())
+    commands = (
+        PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"b", [(b"b", b"1")], True, [b"b"]),
+        AbortCommand(TERM, 1, attempt(1), b"b", True),
+    )
+    for index, command in enumerate(commands):
+        if index == asked_before:
+            watcher.on_request(sender, api.Recover(attempt(1), b"b", True))
+        watcher.on_proposal("n1", command)
+        prepared = dict(state.prepares)
+        state.apply([entry(index, command)])
+        watcher.on_applied("n1", state, prepared)
+    assert ["is aborted by recovery" in text for text in problems] == ([] if sender == GATEWAY else [True])

@@ -1,0 +1,91 @@
+"""A write whose gateway is cut off, while another node adds a constraint that forbids the written value.
+
+The write is bound under a valid catalog lease, and its commit is sent again and again. The DDL waits until that lease
+has expired. When the commit arrives at last, it finds its locks free, so only the end of the lease can stop it: in the
+one-phase commit (rule D1), or in the prepares if it writes to two ranges (rule M8). Whichever of the two statements
+commits first must make the other fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from txndb.errors import TxndbError
+from txndb.sim.clients import Client, ConnectionLostError, SimConnection
+from txndb.sim.machine.host import SimHost
+from txndb.sim.operators.schemarace import HOSTS_MIN, away
+from txndb.sim.trace import Trace
+
+_INSERT_ONE: Final = "INSERT INTO late.rows VALUES ($1, $2)"
+_INSERT_TWO: Final = "INSERT INTO late.rows VALUES ($1, $2), (-$1::int, $2)"
+_TIMEOUT_US: Final = 30_000_000
+_AWAY_MAX_S: Final = 8.0
+"""The gateway stays away until the DDL has ended, which takes an election and a lease, but for at most this long."""
+
+
+class LateWrite:
+    """Each action races one write with one new constraint."""
+
+    def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
+        self._hosts = hosts
+        self._trace = trace
+        self._problem = problem
+        self._acts = 0
+
+    async def set_up(self, client: Client) -> None:
+        """Create the table, in two ranges."""
+        await client.single("CREATE SCHEMA late")
+        await client.single("CREATE TABLE late.rows (k INT PRIMARY KEY, v INT)")
+        await client.single("ALTER TABLE late.rows SPLIT AT VALUES (0)")
+
+    async def act(self, rng: Random) -> None:
+        """Run one race."""
+        ready = [host for host in self._hosts if host.ready and not host.lost]
+        if len(ready) < HOSTS_MIN:
+            return
+        self._acts += 1
+        number = self._acts
+        absent, other = rng.sample(ready, 2)
+        insert = _INSERT_TWO if rng.random() < 0.7 else _INSERT_ONE
+        late, early = SimConnection(absent, _TIMEOUT_US), SimConnection(other, _TIMEOUT_US)
+        try:
+            await late.open()
+            await early.open()
+            # Only a statement whose plan is cached leaves the locking to its commit.
+            await late.execute(insert, (2 * number, 0))
+            # Wait until that is resolved. Its recovery would take longer than versions are kept, and a range declines
+            # a prepare that is so old.
+            await late.execute("SELECT k FROM late.rows")
+            async with asyncio.TaskGroup() as group:
+                with away(absent, self._hosts, self._trace, cut_off=True):
+                    written = group.create_task(self._succeeds(late, insert, (2 * number + 1, number)))
+                    forbidden = group.create_task(
+                        self._succeeds(early, f"ALTER TABLE late.rows ADD CHECK (v <> {number})")
+                    )
+                    await asyncio.wait([forbidden], timeout=_AWAY_MAX_S)
+            if written.result() and forbidden.result():
+                self._problem(
+                    f"late write: the value {number} and a constraint that forbids it are both committed"
+                )
+        except (TxndbError, ConnectionLostError) as error:
+            self._on_error(error)
+        finally:
+            late.close()
+            early.close()
+
+    async def _succeeds(self, connection: SimConnection, sql: str, params: tuple[int, ...] = ()) -> bool:
+        try:
+            await connection.execute(sql, params)
+        except (TxndbError, ConnectionLostError) as error:
+            self._on_error(error)
+            return False
+        return True
+
+    def _on_error(self, error: Exception) -> None:
+        code = error.code if isinstance(error, TxndbError) else "lost"
+        self._trace.counts[f"late_write_{code}"] += 1
+        if code.startswith("XX"):
+            self._problem(f"late write: {code} {error}")
