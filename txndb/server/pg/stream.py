@@ -29,6 +29,8 @@ from txndb.tls.tunnel import HANDSHAKE
 
 QUEUE_MESSAGES_MAX: Final = 4096
 """COPY often sends a short message for each row, and parsing a full queue of them would stall the node."""
+COPY_BYTES_MAX: Final = 64 * 1024
+"""Reading pauses sooner for CopyData, whose joined messages may be tens of thousands."""
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 
 log = logging.getLogger(__name__)
@@ -116,6 +118,8 @@ class PgStream(asyncio.Protocol):
         queue.extend(self._parser.feed(data))
         self._queued_bytes += len(data)
         is_full = self._queued_bytes > QUEUE_BYTES_MAX or len(queue) > QUEUE_MESSAGES_MAX
+        if self._queued_bytes > COPY_BYTES_MAX and queue and type(queue[-1]) is frontend.CopyData:
+            is_full = True
         if is_full and queue and not self._reading_paused:
             self._reading_paused = True
             assert self._transport is not None

@@ -51,8 +51,8 @@ SORTED_ROWS = 16_000
 """The number of entries that are sorted together before they are written. Sorting them takes about 10 ms."""
 PAGE_ROWS = 500
 """The number of rows whose index entries are built in one batch."""
-CHUNKS_SENT = 4
-"""The number of chunks in flight at once."""
+CHUNKS_SENT = 2
+"""The number of chunks in flight at once. Other writes to their range queue behind them."""
 CHUNK_BYTES = 4 * 1024 * 1024
 """A chunk is also limited to a quarter of the transaction size limit. A larger row gets a chunk of its own."""
 UNIQUE_KEYS_MAX = 20_000_000
