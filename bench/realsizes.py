@@ -31,6 +31,8 @@ ROWS = 300_000
 MANY_ROWS = 1_000_000
 PAUSE_S = 0.005
 """Between two questions of a client beside the statement."""
+INSERT_S = 0.1
+"""The most that 99 in 100 inserts may take beside a bulk load or an index build."""
 HEADING = (
     "statement",
     "txndb",
@@ -104,6 +106,8 @@ class Statement:
     times: bool = False
     rows: int = 0
     """Given: the figure is rows a second, and the floor is the least."""
+    insert_s: float = 0
+    """Given: the floor for the inserts beside it."""
 
 
 def sql(text: str) -> Callable[[str], None]:
@@ -145,14 +149,18 @@ def statements(rows: int, many: int) -> list[Statement]:
     """The table's lines in the order they run."""
     return [
         Statement(f"COPY of {rows:,} rows, rows/s", load("real", rows), 35_000, "", rows=rows),
-        Statement("CREATE INDEX on them", sql("CREATE INDEX real_k ON real (k)"), 3),
+        # Without it, the next statement would pay for the end of COPY's commit and for an automatic analysis.
+        Statement("ANALYZE of them", sql("ANALYZE real"), 0),
+        Statement(
+            "CREATE INDEX on them", sql("CREATE INDEX real_k ON real (k)"), 5, times=True, insert_s=INSERT_S
+        ),
         Statement("count", sql("SELECT count(*) FROM real"), 0.4),
         Statement("filter and sum", sql("SELECT sum(k) FROM real WHERE g < 50"), 0.4),
         Statement("LIKE that finds nothing", sql("SELECT id FROM real WHERE note LIKE '%zzz%'"), 0),
         Statement("group by", sql("SELECT g, count(*), sum(k) FROM real GROUP BY g"), 0.4),
         Statement("join", sql("SELECT count(*) FROM real a JOIN real b ON a.id = b.k"), 1),
         Statement("sort", sql("SELECT id FROM real ORDER BY note DESC OFFSET 299000"), 1.5),
-        Statement("pgbench -i -s 10", pgbench_tables, 8, "", times=True),
+        Statement("pgbench -i -s 10", pgbench_tables, 3, "", times=True, insert_s=INSERT_S),
         Statement(
             f"UPDATE of {many:,} rows with an index",
             sql("UPDATE many SET k = k + 1"),
@@ -191,13 +199,15 @@ def line(one: Statement, taken_s: float, crew: list[Beside], elections: int, pee
     else:
         missed = bool(one.floor) and taken_s > one.floor * ((peer_s or taken_s) if one.times else 1)
     floor = f"{'>=' if one.rows else '<='} {one.floor:,g}{' times PostgreSQL' if one.times else ''}"
+    inserts = crew[1]
+    is_slow = one.insert_s and (inserts.error or percentile(sorted(inserts.taken_s), 0.99) >= one.insert_s)
     cells = [
         one.title,
         f"{number(value)}{'' if one.rows else ' s'}{' **missed**' if missed else ''}",
         floor if one.floor else "–",
         "–" if peer is None else f"{number(peer)}{'' if one.rows else ' s'}",
         crew[0].told(0.99),
-        crew[1].told(0.99),
+        f"{inserts.told(0.99)}{' **missed**' if is_slow else ''}",
         crew[2].told(1) if one.table else "–",
         str(elections),
     ]
@@ -229,7 +239,7 @@ def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
                 for text in PREPARE if url else ():
                     sql(text)(url)
             for one in statements(rows, many):
-                if only and one.title.split()[0] not in ("COPY", *only.split(",")):
+                if only and one.title.split()[0] not in ("COPY", "ANALYZE", *only.split(",")):
                     continue
                 if one.table == "many":
                     for url in (ours[0], peer):
@@ -258,7 +268,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--many", type=int, default=MANY_ROWS)
     parser.add_argument(
-        "--only", default="", help="first words of the lines wanted, with commas; COPY always runs"
+        "--only", default="", help="first words of the lines wanted, with commas; COPY and ANALYZE always run"
     )
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
