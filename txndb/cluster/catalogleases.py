@@ -724,6 +724,11 @@ class NodeLeases:
             raise InternalError(
                 f"catalog leases, invariant 1: number {held.number} was asked back, and is used"
             )
+        for use, (number, _) in self._changing.items():
+            if held is not None and held.number <= number and use not in held.ended:
+                raise InternalError(
+                    f"catalog leases, invariant 1: number {held.number} was ended for {use}, and is used"
+                )
         begun, waiter = self._begun_age, self._oldest_waiter
         if self._acquiring is not None and begun and waiter and begun > (waiter[0], waiter[1] + b"\0"):
             raise InternalError(

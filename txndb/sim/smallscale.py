@@ -11,6 +11,7 @@ from typing import Final
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
+from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
@@ -44,6 +45,8 @@ ONE_IN: Final = 3
 """One in this many seeds runs at the small scale."""
 SUSPICIOUS_ONE_IN: Final = 5
 """In one of this many seeds, leaseholders do not wait for a missed heartbeat (`txndb.sim.suspicion`)."""
+SLOW_LEASES_ONE_IN: Final = 7
+"""In one of this many seeds, some catalog leases are installed late (`txndb.sim.slowleases`)."""
 
 
 @contextmanager
@@ -52,7 +55,8 @@ def scaled(seed: int) -> Iterator[None]:
     small = SMALL if seed % ONE_IN == 0 else ()
     pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
     suspicious = SUSPICIOUS if seed % SUSPICIOUS_ONE_IN == 2 else ()
-    undo = [variant.put() for variant in (*small, *pages, *suspicious, *(PIECES if seed % 2 else ()))]
+    slow = SLOW_LEASES if seed % SLOW_LEASES_ONE_IN == 5 else ()
+    undo = [variant.put() for variant in (*small, *pages, *suspicious, *slow, *(PIECES if seed % 2 else ()))]
     try:
         yield
     finally:

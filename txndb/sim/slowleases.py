@@ -1,0 +1,27 @@
+"""Nodes that learn late of their catalog leases, so that DDL revokes leases that are still being acquired (rule D5).
+
+A lost response or a large catalog has the same effect, but in a run a lease is nearly always installed before the next
+DDL can ask for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from txndb.cluster.catalogleases import LeaseRow, NodeLeases
+from txndb.ids import Timestamp
+from txndb.sim.broken.variants import Variant
+
+_DELAY_S: Final = 0.3
+_install = NodeLeases._install
+
+
+async def _install_late(self: NodeLeases, row: LeaseRow, version: int, at: Timestamp) -> None:
+    """Delay every third acquisition of a node, and different ones at different nodes."""
+    if (row.number + self._node.node) % 3 == 0:
+        await asyncio.sleep(_DELAY_S)
+    await _install(self, row, version, at)
+
+
+SLOW_LEASES: Final = (Variant(NodeLeases, "_install", _install_late),)
