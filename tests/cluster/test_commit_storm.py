@@ -23,6 +23,7 @@ from txndb.ranges import api
 from txndb.storage import mvcc
 from txndb.txn.api import Lock
 from txndb.txn.commit import Commit
+from txndb.txn.routing import Transmissions
 
 PREFIX = index_prefix(9_000, 1)
 PLACES = [PREFIX + bytes([letter]) for letter in b"abcdef"]
@@ -63,6 +64,8 @@ class Storm(LeaseWorld):
         async def disturbed(key: bytes, request: api.Request, *rest: Any) -> Any:
             if key.startswith(PREFIX) and isinstance(request, COPIED):
                 self.copies.append((key, request))
+                if isinstance(rest[-1], Transmissions):
+                    rest[-1].copies += 1  # the copy has left the node, even if the original never does
                 if self.rng.random() < 0.15:
                     await asyncio.sleep(self.rng.choice((0.002, 0.02, 0.3)))
                 if self.rng.random() < 0.05 and hasattr(request, "txn"):  # the gateway is falsely suspected
