@@ -18,7 +18,7 @@ from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
 from txndb.encoding.keys import index_prefix
 from txndb.errors import OutcomeUnknownError, TxndbError
-from txndb.ids import NodeId, Timestamp
+from txndb.ids import AttemptId, NodeId, Timestamp
 from txndb.ranges import api
 from txndb.storage import mvcc
 from txndb.txn.api import Lock
@@ -69,14 +69,20 @@ class Storm(LeaseWorld):
                 if self.rng.random() < 0.15:
                     await asyncio.sleep(self.rng.choice((0.002, 0.02, 0.3)))
                 if self.rng.random() < 0.05 and hasattr(request, "txn"):  # the gateway is falsely suspected
-                    for other in self._serving():
-                        for replica in other.store.leaders():
-                            self.loop.call_later(
-                                0.004, other.background_tasks._drop, replica, request.txn.attempt
-                            )
+                    self._suspect(request.txn.attempt)
             return await send(key, request, *rest)
 
         sender.send = disturbed
+
+    def _suspect(self, attempt: AttemptId) -> None:
+        """Start recoveries, each in the process of its own node, so that it does not die with the gateway."""
+        for host in self.hosts:
+            if host.ready and host.incarnation is not None:
+                node, context = self.node(host.machine), host.incarnation.context.copy()
+                for replica in node.store.leaders():
+                    self.loop.call_later(
+                        0.004, node.background_tasks._drop, replica, attempt, context=context
+                    )
 
     async def _transact(self, node: Node) -> None:
         rng, number, txn = self.rng, len(self.receipts), node.begin()
