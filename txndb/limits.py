@@ -27,6 +27,10 @@ STATEMENT_DEPTH_MAX: Final = 128
 """Levels of nesting in a statement's syntax tree; a longer chain of ANDs or ORs is one level."""
 CURSOR_ROWS_MAX: Final = 1_000_000
 """The most rows that a cursor holds in memory, for scrolling back or materialized before a write."""
+HASHED_CTIDS_MAX: Final = 1_000_000
+"""The most rows without an integer key whose ctid a session remembers."""
+HASHED_CTIDS_KEPT: Final = 20_000
+"""Beyond this number, the next transaction that reads a ctid forgets the earlier ones."""
 
 STATEMENT_MEMORY_BYTES: Final = 128 * 1024 * 1024
 """The approximate memory for one statement's sorts, joins and aggregates. Further rows spill to a temporary file."""

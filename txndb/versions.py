@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-BINARY_VERSION: Final = 7
+BINARY_VERSION: Final = 8
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -77,3 +77,7 @@ class Since:
     """A lock request may wait for a younger holder, while probes look for a deadlock (rule K9)."""
     RANGE_DELETIONS: Final = 7
     """A large index that is dropped is retired, and later removed from each range by one command."""
+
+    TID_COLUMNS: Final = 8
+    COLLATIONS: Final = 8
+    """Columns, indexes and databases may have an ICU collation, and the catalog has collations of users."""

@@ -31,6 +31,7 @@ from txndb.sql.binder.resolver import list_node, type_node
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.subscripts import with_part
+from txndb.sql.binder.system_columns import with_upsert_xmax
 from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
 from txndb.sql.catalog.definitions import Definition, Node, Reference
@@ -40,7 +41,7 @@ from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import Join, Logical, Project, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
-from txndb.sql.types.core import INT8, REGCLASS, TEXT, SqlType, row_type, type_by_oid
+from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type, type_by_oid
 from txndb.txn.api import Lock
 
 
@@ -52,6 +53,7 @@ class Conflict(msgspec.Struct, frozen=True):
     assignments: tuple[tuple[int, Expr], ...] = ()
     condition: Expr | None = None
     excluded: tuple[Col, ...] = ()
+    was_updated_id: int = 0
 
 
 class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -159,6 +161,9 @@ class DmlBinder:
             if conflict.update:
                 assigned = None if table.triggers else frozenset(p for p, _ in conflict.assignments)
                 use_children(self.st.catalog, table, assigned)
+                was_updated = self.st.new_col(BOOL, "updated", nullable=False)
+                conflict = replace(conflict, was_updated_id=was_updated.id)
+                scope.columns = with_upsert_xmax(scope.columns, was_updated)
         use_parents(self.st.catalog, table)
         returning, names = self._returning(node.returning, scope)
         return BoundDml(

@@ -13,11 +13,11 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder, no_rows
 from txndb.sql.binder.inheritance import (
+    TABLEOID,
     expand_inheritance,
     has_descendants,
     key_of,
     levels_of,
-    table_oid,
 )
 from txndb.sql.binder.joins import bind_join, joined, may_be_lateral
 from txndb.sql.binder.policies import readable
@@ -26,6 +26,7 @@ from txndb.sql.binder.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.sampling import sampled
 from txndb.sql.binder.scope import BindContext, Cte, ModifyingCte, Scope, ScopeColumn
+from txndb.sql.binder.system_columns import system_columns, xmin_of
 from txndb.sql.binder.table_functions import bind_functions
 from txndb.sql.binder.views import bind_view
 from txndb.sql.bridge import yield_point
@@ -36,7 +37,7 @@ from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Const, Expr
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.plan.logical import (
     Barrier,
     Filter,
@@ -54,7 +55,7 @@ from txndb.sql.plan.logical import (
     outer_params,
     walk_plan,
 )
-from txndb.sql.types.core import BOOL, INT8, OID, type_by_oid
+from txndb.sql.types.core import BOOL, INT8, OID, XID, type_by_oid
 
 
 def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
@@ -167,6 +168,11 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
+        if relation.columns[-1].name == TABLEOID:  # it is a table in PostgreSQL
+            xmin = Case(
+                XID, ((IsTest(BOOL, cols[-1], "NULL", True), xmin_of(tuple(cols))),), Const(XID, None)
+            )
+            scope.columns.append(ScopeColumn("xmin", alias, xmin, starred=False, listed=False))
         return VirtualScan(tuple(cols), relation, alias)
     required = st.required_privileges.on(relation)
     required.add(SELECT)
@@ -186,7 +192,7 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
     scope.read_from(required)
     st.required_privileges.of_scans[scan.columns[0].id] = required
     scope.marks[alias] = key_of(relation, scan.columns)[0]
-    scope.columns.append(table_oid(relation, scan.columns, alias))
+    scope.columns += system_columns(relation, scan.columns, alias, required)
     return scan if relation.populated else _unpopulated(scan)
 
 

@@ -17,11 +17,10 @@ from msgspec.structs import replace
 
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.restorer import restore
-from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, visible_columns
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
-from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest
+from txndb.sql.plan.expr import And, Call, Col, Const, Expr
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import BOOL, OID, RECORD
 
@@ -60,14 +59,6 @@ def key_of(table: TableDesc, cols: Sequence[Col]) -> tuple[Col, ...]:
         return tuple(cols[-2:])
     positions = [column.position for column in table.columns]
     return tuple([cols[positions.index(position)] for position in table.primary.columns])
-
-
-def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
-    """Return the system column `tableoid`, which is NULL on the null-extended side of an outer join."""
-    value: Expr = key_of(table, cols)[0]
-    if not is_append_rel(table):
-        value = Case(OID, ((IsTest(BOOL, value, "NULL", True), Const(OID, table.id)),), Const(OID, None))
-    return ScopeColumn(TABLEOID, alias, value, starred=False, listed=False)
 
 
 def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:

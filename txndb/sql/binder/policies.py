@@ -14,12 +14,12 @@ from functools import partial
 
 from txndb.errors import sql_error
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder
-from txndb.sql.binder.inheritance import table_oid
 from txndb.sql.binder.inline_subqueries import all_inlined
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.resolver import OWN_TABLE, name_stored_columns
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import Scope
+from txndb.sql.binder.system_columns import system_columns
 from txndb.sql.binder.views import inside_definition
 from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST
 from txndb.sql.catalog.acl.lists import UPDATE
@@ -35,7 +35,7 @@ from txndb.sql.types.core import BOOL
 def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
     """Return a binder over a row of the table. The columns that a policy reads there need no privilege."""
     scope = Scope.of_table(table.name, table, cols)
-    scope.columns.append(table_oid(table, cols, table.name))
+    scope.columns += system_columns(table, cols, table.name)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return queries.exprs(scope, "policy expressions")
 

@@ -18,13 +18,14 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.from_clause import make_scan, named_scan
-from txndb.sql.binder.inheritance import expand_inheritance, has_descendants, table_oid
+from txndb.sql.binder.inheritance import expand_inheritance, has_descendants
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.overloads import callable_functions
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.resolver import name_stored_columns
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
+from txndb.sql.binder.system_columns import system_columns
 from txndb.sql.binder.views import bind_view, inside_definition, query_of_view
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.definitions import Definition
@@ -172,7 +173,9 @@ class DmlTarget:
             exprs = self._queries.exprs(_scope(source.alias or ast.Alias(source.name.name), columns), "")
             exprs.scope.read_from(self._required_privileges[at + 1])
             if at == len(self.views) - 1 and self.instead is None:
-                exprs.scope.columns.append(table_oid(self.table, cols, exprs.scope.tables[0]))
+                exprs.scope.columns += system_columns(
+                    self.table, cols, exprs.scope.tables[0], self._required_privileges[-1]
+                )
             with inside_definition(self._st, self._st.required_privileges.inside(view)):
                 values = [inlined(self._st, exprs.applies, exprs.bind_known(t.expr)) for t in select.targets]
                 if select.where is not None:
@@ -187,7 +190,7 @@ class DmlTarget:
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
         scope.read_from(self._required_privileges[0])
         if not self.views and self.instead is None and not proposed:
-            scope.columns.append(table_oid(self.table, cols, alias))
+            scope.columns += system_columns(self.table, cols, alias, self._required_privileges[0])
         if resolver := self._st.resolving(self._named):
             named = cast(TableDesc, self._required_privileges[0].relation)
             range_ = alias if proposed or not alias else resolver.range_number(self._named.pos)

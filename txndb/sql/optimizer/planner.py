@@ -304,4 +304,11 @@ def _conflict(bound: BoundDml, layout: dict[int, int]) -> ConflictClause | None:
     table: TableDesc = bound.table
     for column, col in zip(table.columns, conflict.excluded, strict=False):
         both[col.id] = table.next_position + column.position
-    return ConflictClause(conflict.arbiters, conflict.update, conflict.assignments, conflict.condition, both)
+    return ConflictClause(
+        conflict.arbiters,
+        conflict.update,
+        conflict.assignments,
+        conflict.condition,
+        both,
+        conflict.was_updated_id,
+    )

@@ -383,6 +383,8 @@ class ConflictClause(msgspec.Struct, frozen=True):
     assignments: tuple[tuple[int, Expr], ...] = ()
     condition: Expr | None = None
     layout: dict[int, int] = {}
+    was_updated_id: int = 0
+    """The id of a column that follows the table's in RETURNING, and tells whether the row was updated."""
 
 
 PARTITION_CHECK: Final = ""

@@ -113,6 +113,7 @@ _ALIGNMENTS: Final = {
     ),
     **dict.fromkeys(words("tsmultirange tstzmultirange int8multirange"), "d"),
     "macaddr8": "i",
+    "tid": "s",
 }
 _STORAGES: Final = {
     "numeric": "m",
@@ -124,7 +125,7 @@ _STORAGES: Final = {
 }
 _COLLATIONS: Final = {"name": 950, "pg_node_tree": 100}
 _WITHOUT_UNDERSCORE: Final = words(
-    """bool bytea char name int2 int4 int8 int2vector oid oidvector xid text float4 float8 unknown aclitem bpchar
+    """bool bytea char name int2 int4 int8 int2vector oid oidvector tid xid text float4 float8 unknown aclitem bpchar
     varchar tsvector tsquery citext"""
 )
 _PREFIXES: Final = {"money": "cash_", "refcursor": "text"}

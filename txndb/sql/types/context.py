@@ -8,10 +8,11 @@ times are microseconds since 2000-01-01 00:00 UTC (the representation of TIMESTA
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
 from txndb.errors import InternalError
+from txndb.sql.types.tid import Ctids
 from txndb.sql.types.zones import UTC, Zone
 
 
@@ -90,6 +91,7 @@ class EvalContext:
     database: str = ""
     schema: str = "public"
     session: object = None
+    ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
 
     def now_us(self) -> int:

@@ -23,6 +23,7 @@ from txndb.errors import sql_error
 from txndb.sql.types import representations as values
 from txndb.sql.types import typmods
 from txndb.sql.types.representations import Representation
+from txndb.versions import Since
 
 P = ParamSpec("P")
 
@@ -213,6 +214,7 @@ REGROLE: Final = _reg(4096, 4097, "regrole")
 REGCOLLATION: Final = _reg(4191, 4192, "regcollation")
 REGCONFIG: Final = _internal(3734, 3735, "regconfig", "N", values.REGCONFIG)
 
+TID: Final = _define(27, 1010, "tid", "U", values.TID, extremes=True, stored_since=Since.TID_COLUMNS)
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)
 INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation("array"), element=INT2.oid)
 OIDVECTOR: Final = _internal(30, 1013, "oidvector", "A", Representation("array"), element=OID.oid)

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types import bits, macaddr, network
+from txndb.sql.types import bits, macaddr, network, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.datetime import parse as dateparse
@@ -461,6 +461,7 @@ INT2: Final = _integer("smallint", _INT2)
 INT4: Final = _integer("integer", _INT4)
 INT8: Final = _integer("bigint", _INT8)
 OID: Final = _integer("oid", _UINT4)
+TID: Final = Representation("int", 6, _plain(tid.parse), tid.show, tid.encode, tid.decode)
 XID: Final = _integer("xid", _UINT4)
 REGCONFIG: Final = Representation(
     "int", 4, _plain(words.configuration), lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-"))

@@ -146,7 +146,8 @@ class ResultRelation:
         return None
 
     async def _upsert(self, rows: Rows, x: ExecContext, conflict: OnConflict, error: SqlError | None) -> Rows:
-        """Insert, skip or update each row, which sees those before it. Then raise `error`, which is the next row's."""
+        """Insert, skip or update each row, which sees those before it. Then raise `error`, which is the next row's.
+        Each returned row ends with whether it was updated."""
         txn, codec, indexes = txn_of(x), self.codec, self._arbiters + self._non_arbiters
         await txn.get(
             list(dict.fromkeys(key for row in rows for _, key in _keys(row, indexes))), Lock.EXCLUSIVE
@@ -177,7 +178,7 @@ class ResultRelation:
                 else:
                     continue
                 written.add(codec.key_of(stored))
-                results.append(stored)
+                results.append((*stored, existing is not None))
             if error is not None:
                 raise error
         except SqlError:

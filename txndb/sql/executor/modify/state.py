@@ -167,13 +167,13 @@ class ModifyState:
         relation = state.relation
         if conflict is None or (existing := await relation.find_conflict(new, txn_of(x))) is None:
             await state.insert(new, x)
-            self._finish_row("INSERT", None, relation.to_root(new))
+            self._finish_row("INSERT", None, (*relation.to_root(new), False))
         elif conflict.assigned:
             read = relation.to_root(existing)
             if (
                 resolved := conflict.resolve(read, relation.to_root(new), state.is_own(existing), x)
             ) is not None:
-                await self._update(state, existing, read, resolved)
+                await self._update(state, existing, (*read, True), resolved)
 
     async def _update(self, state: _RelationState, old: Row, read: Row, values: Row) -> None:
         """Update the stored row `old`. `read` is the input row that it came from, and `values` the new root row."""

@@ -75,6 +75,8 @@ class CompiledDml:
             (name, row_condition(Codegen(plan.layout, params), (test,))) for name, test in views
         ]
         layout = plan.layout if isinstance(plan, InsertPlan) else plan.input.layout
+        if isinstance(plan, InsertPlan) and plan.conflict is not None:
+            layout = layout | {plan.conflict.was_updated_id: self.width}
         self.returning = (
             None if plan.returning is None else batch_project(Codegen(layout, params), plan.returning)
         )

@@ -4,6 +4,7 @@ parameters. `RULES` is the order they run in, each with the operator without whi
 from collections.abc import Callable
 from typing import Final
 
+from txndb.sql.optimizer.rules.ctid_lookups import ctid_lookups
 from txndb.sql.optimizer.rules.factor_or import factor_or
 from txndb.sql.optimizer.rules.fold_constants import fold_constants
 from txndb.sql.optimizer.rules.lateral_joins import lateral_joins
@@ -22,12 +23,14 @@ from txndb.sql.plan.logical import Aggregation, Apply, Join, Limit, Logical, wal
 RULES: Final[tuple[tuple[Callable[[Logical], Logical], type[Logical]], ...]] = (
     (fold_constants, Logical),
     (factor_or, Logical),
+    (ctid_lookups, Logical),
     (push_filters, Logical),
     (simplify_outer_joins, Join),
     (min_max, Aggregation),
     (push_limits, Limit),
     (prune_columns, Apply),
     (semi_joins, Apply),
+    (ctid_lookups, Apply),
     (lateral_joins, Apply),
     (simplify_outer_joins, Join),
     (or_restrictions, Join),

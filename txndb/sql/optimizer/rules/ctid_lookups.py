@@ -1,0 +1,91 @@
+"""A condition on `ctid` becomes one on the primary key that it stands for, so that the primary index answers it.
+
+DELETE FROM t WHERE ctid = $1
+=> DELETE FROM t WHERE id = ctid_key($1)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.system_columns import Ctid
+from txndb.sql.optimizer.conditions import equality
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan.expr import Call, Expr, InList, MakeArray, Quantified, columns_of, conjuncts, is_volatile
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import BOOL, TID, array_of
+from txndb.sql.types.ordering import elements
+from txndb.sql.types.tid import usual_ctid
+
+
+def ctid_lookups(plan: lo.Logical) -> lo.Logical:
+    """Rewrite the conditions of filters and joins."""
+
+    def visit(node: lo.Logical) -> lo.Logical:
+        if isinstance(node, lo.Filter | lo.Join):
+            given = conjuncts(*node.conditions)
+            found = [part for condition in given for part in _by_key(condition)]
+            if len(found) != len(given) or any(a is not b for a, b in zip(found, given, strict=True)):
+                return replace(node, conditions=tuple(found))
+        return node
+
+    return lo.transform_up(plan, visit)
+
+
+def _by_key(condition: Expr) -> Iterable[Expr]:
+    match condition:
+        case Call(name="=", operator=True, args=(left, right)) if left.type == TID:
+            for ctid, value in ((left, right), (right, left)):
+                if isinstance(ctid, Call) and _is_findable(ctid) and not is_volatile(value):
+                    return _equalities(ctid, value)
+        case Call(name="<" | "<=" | ">" | ">=", args=(Call(fn=Ctid(table_id)) as ctid, bound)):
+            if not columns_of(bound):  # a scan of a whole table must not make the session remember every row
+                usual = Call(TID, "usual ctid", ctid.args, partial(usual_ctid, table_id), volatility="s")
+                return (condition.with_children((usual, bound)),)
+        case InList(arg=Call() as ctid, items=items) if _is_findable(ctid):
+            return _in_array(ctid, MakeArray(array_of(TID), items), condition)
+        case Quantified(name="=", all=False, left=Call() as ctid, array=array) if _is_findable(ctid):
+            return _in_array(ctid, array, condition)
+    return (condition,)
+
+
+def _is_findable(call: Call) -> bool:
+    return isinstance(call.fn, Ctid) and all(arg.type.kind not in ("record", "array") for arg in call.args)
+
+
+def _equalities(ctid: Call, value: Expr) -> list[Expr]:
+    if isinstance(value, Call) and value.fn == ctid.fn:
+        return [equality(a, b) for a, b in zip(ctid.args, value.args, strict=True)]
+    return [equality(column, _key_column(ctid, at, value)) for at, column in enumerate(ctid.args)]
+
+
+def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
+    """Restrict each key column to its values. With several columns, that also admits other rows."""
+    if is_volatile(array):
+        return [condition]
+    found: list[Expr] = [
+        Quantified(BOOL, column, _key_column(ctid, at, array), equality(column, column).fn, "=", False)
+        for at, column in enumerate(ctid.args)
+    ]
+    return found if len(found) == 1 else [*found, condition]
+
+
+def _key_column(ctid: Call, at: int, tids: Expr) -> Call:
+    """Return one column of the key that a tid stands for, or of each key for an array."""
+    assert isinstance(ctid.fn, Ctid)
+    table_id, type_, width = ctid.fn.table_id, ctid.args[at].type.base, len(ctid.args)
+
+    def of_one(env: EvalContext, tid: int) -> Any:
+        key = env.ctids.key_of(env.txn_time_us, table_id, tid)
+        fits = key is not None and len(key) == width and (type_.kind == "int" or type(key[at]) is not int)
+        return key[at] if key is not None and fits else None
+
+    def of_each(env: EvalContext, array: list[Any]) -> list[Any]:
+        return [of_one(env, tid) for tid in elements(array) if tid is not None]
+
+    result, fn = (array_of(type_), of_each) if tids.type.element else (type_, of_one)
+    return Call(result, f"ctid key {table_id} {at}", (tids,), fn, volatility="s", needs="session")

@@ -1,0 +1,106 @@
+"""The type tid, and the values of the system column `ctid`.
+
+A tid is held as one integer: its block number times 65,536 plus its offset. Rows have no physical address, so a ctid
+stands for a primary key. A key of one positive integer is numbered directly, in the lower half of the tids. Any other
+key is hashed into the upper half, and the session remembers it: that resolves collisions, and finds the row again.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from hashlib import blake2b
+from typing import Any, Final
+
+from txndb.errors import LimitError, sql_error
+from txndb.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
+
+Key = tuple[Any, ...]
+
+_TEXT: Final = re.compile(r"\s*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\)\s*", re.ASCII)
+_BINARY: Final = struct.Struct("!IH")
+_OFFSETS: Final = 65_535
+"""The number of offsets in a block. As in PostgreSQL, no row has offset 0."""
+_HALF: Final = (2**31 - 1) * _OFFSETS
+
+
+def parse(text: str) -> int:
+    match = _TEXT.fullmatch(text)
+    if match is None or int(match[1]) >= 2**32 or int(match[2]) > _OFFSETS:
+        raise sql_error("22P02", f'invalid input syntax for type tid: "{text}"')
+    return int(match[1]) << 16 | int(match[2])
+
+
+def show(tid: int) -> str:
+    return f"({tid >> 16},{tid & _OFFSETS})"
+
+
+def encode(tid: int) -> bytes:
+    return tid.to_bytes(_BINARY.size, "big")
+
+
+def decode(data: bytes) -> int:
+    if len(data) != _BINARY.size:
+        raise sql_error("22P03", "incorrect binary data format for type tid")
+    return int.from_bytes(data, "big")
+
+
+def _tid(number: int) -> int:
+    """Return the tid of a number from 1."""
+    return number + (number - 1) // _OFFSETS
+
+
+def _is_numbered(key: Key) -> bool:
+    return len(key) == 1 and type(key[0]) is int and 0 < key[0] <= _HALF
+
+
+def _hash(table_id: int, key: Key) -> int:
+    return int.from_bytes(blake2b(repr((table_id, key)).encode(), digest_size=8).digest(), "big")
+
+
+def usual_ctid(table_id: int, *key: Any) -> int:
+    """Return the ctid that a row has unless its hash collides."""
+    return _tid(key[0] if _is_numbered(key) else _HALF + 1 + _hash(table_id, key) % _HALF)
+
+
+class Ctids:
+    """The hashed ctids that one session has handed out."""
+
+    def __init__(self) -> None:
+        self._rows: dict[int, tuple[int, Key]] = {}
+        self._transaction: object = None
+
+    def of_row(self, transaction: object, table_id: int, key: Key) -> int:
+        """Return the ctid of the row with this key. It stays the same at least until the transaction ends."""
+        tid = usual_ctid(table_id, *key)
+        if _is_numbered(key):
+            return tid
+        self._enter(transaction)
+        row = table_id, key
+        while (known := self._rows.setdefault(tid, row)) != row and repr(known) != repr(row):  # NaN
+            tid = _tid(_HALF + 1 + _hash(tid, key) % _HALF)
+        if len(self._rows) > HASHED_CTIDS_MAX:
+            raise LimitError(
+                f"a transaction may read the ctid of at most {HASHED_CTIDS_MAX} rows without an integer key",
+                hint="Use the primary key instead.",
+            )
+        return tid
+
+    def key_of(self, transaction: object, table_id: int, tid: int) -> Key | None:
+        """Return the key that a ctid stands for, or None if it is not of this table."""
+        number = tid - (tid >> 16)
+        if not tid & _OFFSETS or number > 2 * _HALF:
+            return None
+        if number <= _HALF:
+            return (number,)
+        if tid not in self._rows:
+            message = f"ctid {show(tid)} was not read in this transaction"
+            raise sql_error("55000", message, hint="Use the primary key to name a row across transactions.")
+        self._transaction = transaction
+        owner, key = self._rows[tid]
+        return key if owner == table_id else None
+
+    def _enter(self, transaction: object) -> None:
+        if transaction != self._transaction and len(self._rows) > HASHED_CTIDS_KEPT:
+            self._rows.clear()
+        self._transaction = transaction
