@@ -43,6 +43,7 @@ async def open_session(
     info = SessionInfo(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
+    info.locale = recorded(found, "datcollate", "datctype")
     info.node_started_us, info.wall_us = services.started_us, services.wall_us
     info.statistics, info.storage = services.statistics.cache, services.statistics
     info.statements = services.statements

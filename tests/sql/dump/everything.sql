@@ -185,3 +185,10 @@ ALTER TABLE scratch REPLICA IDENTITY USING INDEX by_code, CLUSTER ON scratch_pke
     ALTER code SET STORAGE EXTERNAL, ALTER tags SET COMPRESSION pglz, ALTER n SET (n_distinct = -1);
 ALTER TABLE vehicles REPLICA IDENTITY FULL;
 CREATE MATERIALIZED VIEW scratched WITH (fillfactor = 80) AS SELECT n FROM scratch;
+CREATE COLLATION anycase (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+COMMENT ON COLLATION anycase IS 'for logins';
+CREATE DOMAIN login AS text COLLATE anycase;
+CREATE TABLE spelled (name text COLLATE "de-x-icu" PRIMARY KEY, mail text COLLATE anycase UNIQUE, who login, plain text);
+CREATE INDEX by_swedish ON spelled (plain COLLATE "sv-x-icu");
+CREATE VIEW spelled_alike AS SELECT plain COLLATE anycase AS plain FROM spelled;
+INSERT INTO spelled VALUES ('Äpfel', 'A@x', 'Ann', 'z');

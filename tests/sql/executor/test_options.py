@@ -70,7 +70,6 @@ def test_an_older_cluster_accepts_options_and_records_none():
     [
         ("CREATE DATABASE x TEMPLATE template0 ENCODING 'LATIN1'", "every database uses UTF8"),
         ("CREATE DATABASE x LOCALE 'de_DE.UTF-8'", "text is compared by code point"),
-        ("CREATE DATABASE x LOCALE_PROVIDER icu ICU_LOCALE 'de'", "text is compared by code point"),
         ("CREATE DATABASE x OID 20000", "the database gets the next free oid"),
         ("SET lc_monetary = 'de_DE.UTF-8'", "values are formatted as in the C locale"),
         ("ALTER ROLE root SET lc_time = 'de_DE'", "values are formatted as in the C locale"),

@@ -14,6 +14,7 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import referenced_ids, with_definitions
 from txndb.sql.catalog.descriptors import (
+    CollationDesc,
     DatabaseDesc,
     Descriptor,
     ExtensionDesc,
@@ -136,6 +137,11 @@ class Selection:
             return self._here.schema(one.name, database_id)
         if isinstance(one, ExtensionDesc):
             return self._here.extension(database_id, one.name)
+        if isinstance(one, CollationDesc):
+            found_collation = self._here.collation(database_id, one.name, one.schema_id)
+            if found_collation and found_collation.collation.ordering != one.collation.ordering:
+                raise sql_error("42710", f'collation "{one.name}" already exists with another locale')
+            return found_collation
         one = renumbered(one, self._id_here)
         if isinstance(one, FunctionDesc):
             wanted = [a.type_oid for a in one.inputs]

@@ -57,6 +57,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
     """Coerce an expression to `target`. Without a cast, raise 42846 in an explicit context and else 42804."""
     yield_point()
     source = expr.type
+    if source.collation is not None and target.collation is None and target.is_collatable:
+        target = target.with_collation(source.collation)
     if source == target:
         return expr
     st.resolves_names |= names_objects(target)
@@ -131,7 +133,7 @@ def _coerce_unknown(st: BindContext, expr: Expr, target: SqlType, context: str, 
     if isinstance(expr, Param):
         if expr.index < len(st.param_types):
             if st.param_types[expr.index] is None:
-                st.param_types[expr.index] = target.base
+                st.param_types[expr.index] = target.base.with_collation(None)
             known = Param(st.param_types[expr.index] or target.base, expr.index)
         else:
             known = Param(target.base, expr.index)
@@ -178,7 +180,8 @@ def retype(expr: Expr, target: SqlType) -> Expr:
     """Return the same value under another type."""
     if isinstance(expr, Const):
         return Const(target, expr.value)
-    if expr.type.oid == target.oid and target.typmod < 0 and not isinstance(expr, Param):
+    is_same = expr.type.oid == target.oid and expr.type.collation == target.collation
+    if is_same and target.typmod < 0 and not isinstance(expr, Param):
         return expr
     return relabel(expr, target)
 
@@ -202,7 +205,7 @@ def unify(st: BindContext, exprs: list[Expr], what: str, *, positions: Sequence[
     """Coerce expressions to their common type. An error has the position of the first that does not fit."""
     types = [e.type for e in exprs]
     target = TEXT
-    if any(t.oid != UNKNOWN.oid for t in types):
+    if any(t != UNKNOWN for t in types):
         try:
             target = common_type(types, what)
         except TxndbError as error:
@@ -273,7 +276,7 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
         found = catalog.schema(schema, info.database_id)
         stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None
         if stored is not None:
-            type_ = type_by_oid(stored.base_oid or stored.oid).with_typmod(stored.typmod)
+            type_ = base_type(stored) if stored.base_oid else type_by_oid(stored.oid)
             if name.array_dims and type_.element:
                 raise FeatureNotSupportedError(
                     "arrays of domains over arrays are not supported", position=name.pos
@@ -288,7 +291,12 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
 def retyped(st: BindContext, expr: Expr) -> Expr:
     """Give a parameter that was untyped when it was bound the type that has been inferred since."""
     if isinstance(expr, Param) and expr.type.oid == UNKNOWN.oid and expr.index < len(st.param_types):
-        return Param(st.param_types[expr.index] or expr.type, expr.index)
+        known = Param(st.param_types[expr.index] or expr.type, expr.index)
+        return (
+            known
+            if expr.type.collation is None
+            else relabel(known, known.type.with_collation(expr.type.collation))
+        )
     return expr
 
 

@@ -35,13 +35,21 @@ from txndb.sql.binder.system_columns import with_upsert_xmax
 from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
 from txndb.sql.catalog.definitions import Definition, Node, Reference
-from txndb.sql.catalog.descriptors import ROWID, ColumnDesc, IndexDesc, TableDesc, TypeDesc, is_rowid
+from txndb.sql.catalog.descriptors import (
+    ROWID,
+    ColumnDesc,
+    IndexDesc,
+    TableDesc,
+    TypeDesc,
+    column_type,
+    is_rowid,
+)
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import Join, Logical, Project, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
-from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type, type_by_oid
+from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
 from txndb.txn.api import Lock
 
 
@@ -71,10 +79,6 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     names: tuple[str, ...] = ()
     views: tuple[tuple[str, Expr], ...] = ()
     actions: tuple[MergeAction, ...] = ()
-
-
-def column_type(column: ColumnDesc) -> SqlType:
-    return type_by_oid(column.type_oid).with_typmod(column.typmod)
 
 
 def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -> Expr:

@@ -47,7 +47,7 @@ def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:
 
 def base_type(domain: TypeDesc) -> SqlType:
     """Return a domain's base type with its modifier."""
-    return type_by_oid(domain.base_oid).with_typmod(domain.typmod)
+    return type_by_oid(domain.base_oid).with_typmod(domain.typmod).with_collation(domain.collation)
 
 
 def bind_check(

@@ -29,6 +29,7 @@ from txndb.sql.binder.coerce import (
     type_display,
     unify,
 )
+from txndb.sql.binder.collations import bind_collate, collated, with_derived_collation
 from txndb.sql.binder.domains import constrained, find_domain
 from txndb.sql.binder.fields import all_fields, named_field, row_null_test, type_of_row
 from txndb.sql.binder.functions import by_position
@@ -43,7 +44,6 @@ from txndb.sql.binder.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.user_aggregates import as_aggregate
 from txndb.sql.binder.windows import Windows, bind_call
 from txndb.sql.bridge import yield_point
-from txndb.sql.catalog.descriptors import COLLATIONS
 from txndb.sql.functions.arrays import accumulated
 from txndb.sql.functions.registry import ORDERED_SETS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
@@ -66,6 +66,7 @@ from txndb.sql.plan.expr import (
     Not,
     Operand,
     Or,
+    Param,
     Quantified,
     SetCall,
     Untyped,
@@ -151,7 +152,7 @@ class ExprBinder:
         st = self.st
         outer, st.used_extension = st.used_extension, ""
         try:
-            bound = _HANDLERS[type(node)](self, node)
+            bound = with_derived_collation(st, _HANDLERS[type(node)](self, node))
         except KeyError:
             raise FeatureNotSupportedError(
                 f"{type(node).__name__} expressions are not supported", position=node.pos
@@ -505,7 +506,7 @@ class ExprBinder:
         sides = [side.type for side in compared.children()]
         target = common_type(sides, "IN").base  # a modifier would round or cut the value that is looked for
         arg = coerce(self.st, arg, target, "i", position=position)
-        if col.type.oid != target.oid:
+        if (col.type.oid, col.type.ordering) != (target.oid, target.ordering):
             self._map_subquery(target, plan.columns[0].name, lambda old: coerce(self.st, old, target, "i"))
         equal = self.operator(op, arg, Col(target, col.id), position)
         key = None if fns.plain_equality(target) else group_key(target)
@@ -558,7 +559,7 @@ class ExprBinder:
             raise sql_error("42809", "op ANY/ALL (array) requires array on right side", position=position)
         probe = Col(element, -1)
         call = self._element_test(op, left, probe, position)
-        if call.args[1] != probe:
+        if call.args[1].type != probe.type:
             array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)
         return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
 
@@ -619,19 +620,6 @@ class ExprBinder:
                 target, tuple(self._cast_value(msgspec.structs.replace(node, arg=i)) for i in items)
             )
         return coerce(self.st, self.bind(node.arg), target, "e", position=node.pos)
-
-    def _collate(self, node: ast.Collate) -> Expr:
-        name = node.collation.name
-        if name not in COLLATIONS or node.collation.schema not in (None, "pg_catalog"):
-            raise sql_error(
-                "42704", f'collation "{name}" for encoding "UTF8" does not exist', position=node.pos
-            )
-        bound = self.bind(node.arg)
-        type_ = element_of(bound.type) or bound.type
-        if type_.category not in "SX":
-            message = f"collations are not supported by type {type_display(bound.type)}"
-            raise sql_error("42804", message, position=node.pos)
-        return bound
 
     def _array(self, node: ast.ArrayExpr) -> Expr:
         if not node.items:
@@ -889,7 +877,11 @@ def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) ->
         expr = binder.bind_known(key.expr)
     fns.must_compare(expr.type, key.expr.pos, "ordering")
     nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
-    return SortItem(expr, key.descending, nulls_first)
+    return SortItem(
+        expr if isinstance(expr, Const | Param) else collated(binder.st, [expr])[0],
+        key.descending,
+        nulls_first,
+    )
 
 
 def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) -> Expr:
@@ -1017,7 +1009,7 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
     ast.RowExpr: ExprBinder._row,
     ast.Case: ExprBinder._case,
     ast.Cast: ExprBinder._cast,
-    ast.Collate: ExprBinder._collate,
+    ast.Collate: lambda exprs, node: bind_collate(exprs.st, exprs.bind(node.arg), node),
     ast.FunctionCall: ExprBinder._function,
     ast.SqlValueFunction: lambda exprs, node: fns.value_function(exprs.st, node),
 }

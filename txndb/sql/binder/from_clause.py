@@ -31,7 +31,13 @@ from txndb.sql.binder.table_functions import bind_functions
 from txndb.sql.binder.views import bind_view
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import SELECT
-from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc, holds_index_expression
+from txndb.sql.catalog.descriptors import (
+    SequenceDesc,
+    TableDesc,
+    ViewDesc,
+    column_type,
+    holds_index_expression,
+)
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
@@ -244,10 +250,7 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
 
 def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
     """Build a scan of a stored table with new column ids."""
-    cols = [
-        st.new_col(type_by_oid(c.type_oid).with_typmod(c.typmod), c.name, not c.not_null)
-        for c in table.columns
-    ]
+    cols = [st.new_col(column_type(c), c.name, not c.not_null) for c in table.columns]
     for column, col in zip(table.columns, cols, strict=True):
         if not column.hidden:
             st.origins[col.id] = (table.id, column.position + 1)

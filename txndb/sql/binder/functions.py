@@ -12,10 +12,12 @@ from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_err
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
+from txndb.sql.binder.collations import check_search, collated, with_derived_collation
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.virtual import untracked
+from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
@@ -96,6 +98,7 @@ def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> 
 
 
 def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
+    check_search(found.name, args)
     return Call(
         found.result,
         found.name,
@@ -113,7 +116,12 @@ def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Cal
 def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) -> Expr:
     """Bind an operator and coerce its operands."""
     found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
-    return _call(st, (right,) if left is None else (left, right), found)
+    call = _call(st, (right,) if left is None else (left, right), found)
+    if call.name in WORDS and call.args[0].type.is_collatable:
+        left, right = collated(st, call.args, for_order=call.name not in ("=", "<>"))
+        if left.type.collation or right.type.collation:
+            return _call(st, (left, right), builtin.resolve_operator(name, left.type, right.type))
+    return with_derived_collation(st, call)
 
 
 def note_member(st: BindContext, node: ast.Expr) -> None:
@@ -305,6 +313,8 @@ def make_aggregate(
     if name == GATHER:
         spec = builtin.Aggregate(name, (), RECORD, _gather, init=list, final=tuple, strict=False)
         return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)
+    if name in ("min", "max", "mode", "percentile_disc"):
+        args[:1] = collated(st, args[:1])
     found = builtin.resolve_aggregate(name, [a.type for a in args])
     coerced = _coerce_arguments(st, args, found)
     if found.prepare:

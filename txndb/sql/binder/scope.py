@@ -25,7 +25,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
+from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
 
 
 class ScopeColumn(msgspec.Struct):
@@ -182,6 +182,7 @@ class BindContext:
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
         """The materialized CTEs that have been bound. The index of each is its number."""
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
+        self.collation = catalog.default_collation(info.database_id)
         self.from_items: list[FromItem] = []
         self.origins: dict[int, tuple[int, int]] = {}
         """Column id -> (table id, column number from 1), for result descriptions."""
@@ -197,6 +198,10 @@ class BindContext:
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """Create a column with a new id."""
         self._columns += 1
+        if type_.collation is not None:
+            type_ = type_.with_collation(type_.collation.implicit)
+        elif self.collation is not None and type_.is_collatable and type_.oid != NAME.oid:
+            type_ = type_.with_collation(self.collation)
         return Col(type_, self._columns, name, nullable)
 
     @property

@@ -35,7 +35,7 @@ def with_applies(st: BindContext, plan: Logical, applies: Sequence[Subquery]) ->
     """
     for col, subplan, kind, outer in applies[:CHAIN_MAX]:
         may_fail = col.id in st.may_fail
-        param = st.new_outer() if kind == "scalar" and not outer and not may_fail else None
+        param = st.new_outer() if kind in ("scalar", "array") and not outer and not may_fail else None
         plan = Apply((*plan.columns, col), plan, subplan, kind, outer, param, may_fail=may_fail)
     for group in _groups(applies[CHAIN_MAX:]):
         row = with_applies(st, ValuesRows((), ((),)), [(col, sub, kind, ()) for col, sub, kind, _ in group])

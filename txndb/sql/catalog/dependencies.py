@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from txndb.sql.catalog.definitions import PRIMARY_KEY, WHOLE_OBJECT, Definition
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
+    CollationDesc,
     ColumnDesc,
     DatabaseDesc,
     Descriptor,
@@ -93,10 +94,16 @@ def _of_definition(
 
 def _of_types(source: Address, typed: Iterable[ColumnDesc | ArgumentDesc]) -> Iterator[Edge]:
     for one in typed:
+        yield from _on_collation(source, one)
         if one.domain_id or one.type_oid >= USER_TYPES:
             yield Edge(source, Address(one.domain_id or type_owner(one.type_oid)))
         elif extension := type_extension(one.type_oid):
             yield _on_extension(source, extension)
+
+
+def _on_collation(source: Address, typed: object) -> Iterator[Edge]:
+    if (collation := getattr(typed, "collation", None)) and collation.id:
+        yield Edge(source, Address(collation.id))
 
 
 def _on_extension(source: Address, name: str) -> Edge:
@@ -179,7 +186,7 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
                 yield Edge(whole, Address(found.owner_table_id, "column", found.owner_position), True)
         case TypeDesc():
             yield from _of_types(whole, [ArgumentDesc("", found.base_oid, found.domain_id)])
-            yield from _of_definition(whole, found.default)
+            yield from (*_on_collation(whole, found), *_of_definition(whole, found.default))
             for check in found.checks:
                 yield from _of_definition(Address(found.id, "check", check.name), check.expression)
             for column in found.columns:
@@ -192,7 +199,7 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
                 yield from _of_types(whole, [ArgumentDesc("", aggregate.state_oid)])
                 callees = (one.function_id for one in (aggregate.step, aggregate.final) if one)
                 yield from (Edge(whole, Address(callee)) for callee in callees if callee)
-        case DatabaseDesc() | SchemaDesc() | RoleDesc() | ExtensionDesc():
+        case DatabaseDesc() | SchemaDesc() | RoleDesc() | ExtensionDesc() | CollationDesc():
             pass
         case _:
             assert_never(found)

@@ -23,7 +23,9 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
-from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES
+from txndb.sql.types import icu
+from txndb.sql.types.collations import Collation
+from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
 
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
@@ -147,12 +149,16 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     virtual: bool = False
     """Whether the column is an expression of one index, which stores its values. A decoded row has None there."""
     recorded: Recorded = ()
+    collation: Collation | None = None
+
+
+def column_type(column: ColumnDesc | KeyPart) -> SqlType:
+    """Return the type of a column or of a part of a partition key, with its modifier and its collation."""
+    return type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(column.collation)
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
 """The index access methods and their oids in pg_am."""
-COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
-"""The collations and their oids. All of them compare by code point."""
 PATTERN_CLASSES: Final = {"text_pattern_ops": 4217, "varchar_pattern_ops": 4218, "bpchar_pattern_ops": 4219}
 INDEX_DEFINITION: Final = ("reloptions", "indcollation", "indclass")
 """The recorded options that are part of an index's definition."""
@@ -194,6 +200,8 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     parent_id: int = 0
     """For a partition's child index, the `stable_id` of the parent index."""
     recorded: Recorded = ()
+    collation_versions: tuple[str, ...] = ()
+    """The result of `collation_versions` when the index was built. Under other versions its keys are out of order."""
 
     @property
     def inputs(self) -> tuple[int, ...]:
@@ -291,6 +299,7 @@ class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
     column: str = ""
     text: str = ""
     """The expression as it was written, for messages."""
+    collation: Collation | None = None
 
     @property
     def label(self) -> str:
@@ -447,6 +456,13 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         raise KeyError(position)
 
 
+def collation_versions(table: TableDesc, index: IndexDesc) -> tuple[str, ...]:
+    """Return this node's versions of the ICU collations in the keys of an index, which end with the primary key."""
+    positions = {*index.columns, *table.primary.columns}
+    locales = {c.collation.locale for c in table.columns if c.collation and c.position in positions} - {""}
+    return tuple(icu.collator(locale).version for locale in sorted(locales))
+
+
 class SequenceDesc(_InSchema, frozen=True, tag="sequence"):
     """A sequence; its value lives under its own key, outside transactions (as PostgreSQL's)."""
 
@@ -506,6 +522,22 @@ class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
     """Whether it is stored only as a name in its database's descriptor (`ddl.legacy`)."""
 
 
+class CollationDesc(_InSchema, frozen=True, tag="collation"):
+    """A user's collation. Columns keep a copy of it, because its order never changes."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("collation", "pg_collation")
+    locale: str
+    deterministic: bool
+    comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    """No privilege applies to a collation, so this is empty."""
+
+    @property
+    def collation(self) -> Collation:
+        return Collation(id=self.id, locale=self.locale, deterministic=self.deterministic)
+
+
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     """A parameter's default in new sessions of a database or role. `role_id` limits a database's to one role."""
 
@@ -530,6 +562,8 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     public_acl: Acl | None = None
     """These three describe the schema `public` in this database. All databases share its descriptor."""
     recorded: Recorded = ()
+    collation: Collation | None = None
+    """The default collation, unless it is the order of code points."""
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
@@ -631,6 +665,7 @@ class TypeDesc(_InSchema, frozen=True, tag="type"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     recorded: Recorded = ()
+    collation: Collation | None = None
 
     @property
     def oid(self) -> int:
@@ -708,7 +743,7 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
         return "procedure" if self.procedure else "aggregate" if self.aggregate else "function"
 
 
-SchemaObject = TableDesc | SequenceDesc | ViewDesc | TypeDesc | FunctionDesc | ExtensionDesc
+SchemaObject = TableDesc | SequenceDesc | ViewDesc | TypeDesc | FunctionDesc | ExtensionDesc | CollationDesc
 Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)

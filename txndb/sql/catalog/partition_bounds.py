@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.encoding.rows import row_codec
-from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
+from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.types import sort_key
-from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.core import SqlType
 from txndb.sql.types.hashing import partition_hash
 
 Point = tuple[tuple[Any, ...], ...]
@@ -21,7 +21,7 @@ _ENDLESS: Final = {"MINVALUE": (-1,), "MAXVALUE": (1,)}
 
 
 def key_types(table: TableDesc) -> list[SqlType]:
-    return [type_by_oid(part.type_oid).with_typmod(part.typmod) for part in table.partition_key]
+    return list(map(column_type, table.partition_key))
 
 
 def datum_of(type_: SqlType, value: Any) -> Datum:

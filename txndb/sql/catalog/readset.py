@@ -15,6 +15,7 @@ from typing import Final
 
 from txndb.sql.catalog.dependencies import referenced_ids, referenced_roles
 from txndb.sql.catalog.descriptors import (
+    CollationDesc,
     ColumnDesc,
     DatabaseDesc,
     Descriptor,
@@ -76,6 +77,10 @@ def extension_named(database_id: int, name: str) -> str:
     return named(f"extension {database_id}", name)
 
 
+def collation_named(database_id: int, schema_id: int, name: str) -> str:
+    return named(f"collation {database_id} {schema_id}", name)
+
+
 def attributes_of(object_id: int) -> str:
     """Return the key of the `role_attributes` of a role or a database."""
     return f"powers {object_id}"
@@ -132,6 +137,8 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, functions_named(found.database_id, found.schema_id, found.name)]
         case ExtensionDesc():
             return [found.id, extension_named(found.database_id, found.name)]
+        case CollationDesc():
+            return [found.id, collation_named(found.database_id, found.schema_id, found.name)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
     if isinstance(found, TableDesc):
         for index in found.all_indexes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES, SqlType, format_type, type_by_oid, type_owner
@@ -30,7 +30,7 @@ def attributes_of(catalog: Catalog, oid: int) -> list[ColumnDesc]:
 
 def as_fields(columns: Iterable[ColumnDesc]) -> Fields:
     """Return the names and types of the columns."""
-    return tuple((c.name, type_by_oid(c.type_oid).with_typmod(c.typmod)) for c in columns)
+    return tuple((c.name, column_type(c)) for c in columns)
 
 
 def fields_of(catalog: Catalog, type_: SqlType) -> Fields:

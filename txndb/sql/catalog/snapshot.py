@@ -17,6 +17,7 @@ from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
     PG_CATALOG_OID,
     PUBLIC_SCHEMA_ID,
+    CollationDesc,
     DatabaseDesc,
     Descriptor,
     ExtensionDesc,
@@ -35,6 +36,7 @@ from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     LookupKey,
     attributes_of,
+    collation_named,
     columns_of_type,
     dependency_keys,
     dependents_of,
@@ -52,6 +54,7 @@ from txndb.sql.catalog.readset import (
     statistics_named,
 )
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
+from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
 
 Relation = TableDesc | SequenceDesc | ViewDesc
@@ -219,6 +222,18 @@ class Catalog:
     def type(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> TypeDesc | None:
         """Return the stored type of that name."""
         return next((d for d in self._find((database_id, schema_id, name)) if isinstance(d, TypeDesc)), None)
+
+    def collation(self, database_id: int, name: str, schema_id: int) -> CollationDesc | None:
+        """Return the user's collation of that name."""
+        return next(iter(self._find(collation_named(database_id, schema_id, name))), None)
+
+    def default_collation(self, database_id: int) -> Collation | None:
+        """Return a database's collation, or None for the order of code points. It never changes, so is not tracked."""
+        database = self.descriptors.get(database_id)
+        return database.collation if isinstance(database, DatabaseDesc) else None
+
+    def collations(self, database_id: int) -> list[CollationDesc]:
+        return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]
 
     def type_by_oid(self, oid: int) -> TypeDesc | None:
         """Return the stored type that has this oid, or whose array type has it."""

@@ -164,6 +164,8 @@ class SessionInfo(msgspec.Struct):
     role_id: int = ROOT_ROLE_ID
     """The role id of `user`, the current user, whose privileges are checked."""
     session_role_id: int = ROOT_ROLE_ID
+    locale: dict[str, str] = {}
+    """The locale of the database, by the columns of pg_database, where it is not the default."""
     row_security: bool = True
     """If False, a statement that policies would restrict is refused."""
     privileges_key: str = ""

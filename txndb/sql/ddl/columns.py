@@ -12,10 +12,18 @@ from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address, with_definitions
-from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, is_rowid, rowid_name
+from txndb.sql.catalog.descriptors import (
+    ColumnDesc,
+    ForeignKeyDesc,
+    TableDesc,
+    column_type,
+    is_rowid,
+    rowid_name,
+)
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.ddl.backfill import contains_nulls, each_row, rewrite_table, rewrite_with_values
+from txndb.sql.ddl.collations import named_collation, with_collation
 from txndb.sql.ddl.constraints import add_constraint, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
@@ -41,10 +49,10 @@ from txndb.sql.ddl.foreign_keys import check_types, referring, test_rows
 from txndb.sql.ddl.index_columns import bind_index_columns, computing, reserve_position, with_new_column
 from txndb.sql.ddl.indexes import classes_after
 from txndb.sql.ddl.lookup import column_of
-from txndb.sql.ddl.options import record, with_collation
+from txndb.sql.ddl.options import record
 from txndb.sql.ddl.sequences import alter_owned
 from txndb.sql.executor.codegen import Codegen, row_tuple
-from txndb.sql.executor.table import Row, TableCodec, column_type
+from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.core import INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
@@ -151,6 +159,8 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
 
 def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
     """Whether every stored value of the old type is already a valid value of the new type."""
+    if old.ordering != new.ordering:
+        return False
     if old.oid == new.oid == NUMERIC.oid:
         return new.typmod < 0
     if {old.oid, new.oid} <= INTEGER_OIDS:
@@ -175,7 +185,12 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     if old.identity and old.sequence_id:
         await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
     new = replace(old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid))
-    new = record(c, with_collation(c, new, action.collation), attstorage=None, attcompression=None)
+    new = record(
+        c,
+        with_collation(c, new, named_collation(c, action.collation, oid)),
+        attstorage=None,
+        attcompression=None,
+    )
     value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
     rewrites = bool(action.using or using or domain_id) or not _needs_no_rewrite(

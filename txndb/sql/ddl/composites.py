@@ -12,9 +12,9 @@ from txndb.sql.catalog.readset import row_types_in
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.collations import named_collation, with_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
-from txndb.sql.ddl.options import collation_oid, record
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
@@ -39,9 +39,9 @@ def _attribute(c: DdlContext, position: int, name: str, node: ast.ColumnDef | as
         type_, domain_id = declared_type(c.statement(), node.type)
     if (element_of(type_) or type_).category in "PX":
         raise sql_error("42P16", f'column "{name}" has pseudo-type {type_}')
-    collation = collation_oid(node.collation, type_.oid, located=False)
-    return record(
-        c, ColumnDesc(position, name, type_.oid, type_.typmod, domain_id=domain_id), attcollation=collation
+    collation = named_collation(c, node.collation, type_.oid, located=False)
+    return with_collation(
+        c, ColumnDesc(position, name, type_.oid, type_.typmod, domain_id=domain_id), collation
     )
 
 

@@ -114,7 +114,9 @@ class DdlContext:
     async def with_new_index_ids(self, table: TableDesc) -> TableDesc:
         """Return the table with new ids for all its indexes, which are therefore empty."""
         first = await self.new_ids(len(table.all_indexes))
-        primary, *others = (replace(index, id=first + at) for at, index in enumerate(table.all_indexes))
+        primary, *others = (
+            replace(index, id=first + at, collation_versions=()) for at, index in enumerate(table.all_indexes)
+        )
         return replace(table, primary=primary, indexes=tuple(others))
 
     async def new_ids(self, count: int) -> int:

@@ -26,12 +26,13 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.ddl.collations import named_collation, with_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.ddl.index_columns import move_index_columns
 from txndb.sql.ddl.lookup import find_table
-from txndb.sql.ddl.options import with_collation, with_persistence, with_storage
+from txndb.sql.ddl.options import with_persistence, with_storage
 from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
@@ -200,7 +201,7 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
     if not is_storable(type_):
         raise FeatureNotSupportedError(f"columns of type {type_} are not supported yet", position=node.pos)
     if type_.element or _stored_since(type_) > 1:
-        c.needs(f"columns of type {type_.base}", node.pos)
+        c.needs(f"columns of type {type_.base}", node.pos, max(_stored_since(type_), Since.SCHEMA_OBJECTS))
     return type_.oid, type_.typmod, False
 
 
@@ -264,7 +265,7 @@ def make_column(
         domain_id=domain_id,
         fields=stored_fields(c.catalog, oid),
     )
-    made = with_collation(c, made, definition.collation)
+    made = with_collation(c, made, named_collation(c, definition.collation, oid))
     for default in (one for one in definition.constraints if isinstance(one, ast.DefaultValue)):
         if serial or made.default is not None:
             message = f"multiple default values specified for {of}"
@@ -361,6 +362,7 @@ def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) 
             domain_id=found.domain_id,
             fields=stored_fields(table.c.catalog, found.type_oid),
             recorded=copied(found.recorded, "attcollation", *(f"att{one.lower()}" for one in like.including)),
+            collation=found.collation,
         )
         if found.generated is not None and "GENERATED" in like.including:
             column = replace(column, generated=draft_of(table.c.catalog, found.generated, source))

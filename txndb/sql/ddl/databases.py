@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,10 +11,12 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.options import check_tablespace, record
+from txndb.sql.ddl.options import check_tablespace, given_options, record
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
+from txndb.sql.types import icu
+from txndb.sql.types.collations import DEFAULT, icu_locale
 from txndb.sql.types.encodings import find_encoding
 from txndb.versions import Since
 
@@ -29,18 +30,8 @@ _CLIENT_ENCODINGS: Final = words("BIG5 GB18030 GBK JOHAB SHIFT_JIS_2004 SJIS UHC
 _UTF8_NUMBER: Final = "6"
 
 
-def _given(options: Sequence[ast.StorageParameter], known: frozenset[str]) -> dict[str, str]:
-    """Return the options by name, without those that are DEFAULT."""
-    for at, option in enumerate(options):
-        if option.name not in known:
-            raise sql_error("42601", f'option "{option.name}" not recognized', position=option.pos)
-        if any(other.name == option.name for other in options[:at]):
-            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
-    return {option.name: option.value for option in options if option.value is not None}
-
-
 async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
-    given = _given(node.options, _OPTIONS)
+    given = given_options(node.options, _OPTIONS)
     if c.catalog.database(node.name) is not None:
         c.duplicate("42P04", f'database "{node.name}"', node.if_not_exists)
         return "CREATE DATABASE"
@@ -68,7 +59,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
 
 
 def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
-    """Check the encoding and the locale, and warn where they differ from those that every database has."""
+    """Check the encoding and the locale, and give the database its default collation."""
     name = given.get("encoding", _UTF8_NUMBER)
     encoding = find_encoding("UTF8" if name == _UTF8_NUMBER else name)
     if encoding is None or encoding.name in _CLIENT_ENCODINGS:
@@ -79,9 +70,18 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
             raise sql_error("42809", f'invalid locale name: "{locale}"')
         if locale_encoding(locale) not in ("", encoding.name):
             raise sql_error("22023", f'encoding "{encoding.name}" does not match locale "{locale}"')
-    ordering = given.get("icu_locale") or collate or "C"
-    if ordering.partition(".")[0] not in ("C", "POSIX"):
-        c.warn(warning("definitions", "locale", f'locale "{ordering}"'))
+    is_icu = given.get("locale_provider", "").lower() == "icu"
+    locale = given.get("icu_locale", given.get("locale") or "und") if is_icu else icu_locale(collate or "C")
+    if "icu_locale" in given and not is_icu:
+        raise sql_error("42P17", "ICU locale cannot be specified unless locale provider is ICU")
+    if locale and not is_icu and (c.kv.version_in_use < Since.COLLATIONS or not icu.is_installed()):
+        c.warn(warning("definitions", "locale", f'locale "{collate}"'))
+    elif locale:
+        c.needs("databases with an ICU locale", version=Since.COLLATIONS)
+        icu.collator(locale)
+        database = replace(database, collation=replace(DEFAULT, locale=locale))
+    if is_icu:
+        database = record(c, database, datlocprovider="i", daticulocale=locale)
     if encoding.name == "UTF8":
         return record(c, database, datcollate=collate or None, datctype=ctype or None)
     if given.get("template") != "template0":
@@ -113,7 +113,7 @@ def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
 async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     c.needs("changes of a database's options", node.pos, Since.RECORDED_OPTIONS)
     defaults = {"allow_connections": "true", "connection_limit": "-1", "is_template": "false"}
-    given = _given(node.options, _ALTERABLE)
+    given = given_options(node.options, _ALTERABLE)
     given = {option.name: given.get(option.name, defaults[option.name]) for option in node.options}
     database = c.find_database(node.name)
     c.acl_checker.must_own(database)

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.dml import assign, bind_default, column_type
+from txndb.sql.binder.dml import assign, bind_default
 from txndb.sql.binder.domains import base_type, bind_check
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.from_clause import check_unreferenced_ctes, make_scan
@@ -34,6 +34,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     TypeDesc,
     ViewDesc,
+    column_type,
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext

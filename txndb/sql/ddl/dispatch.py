@@ -13,6 +13,7 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl import (
+    collations,
     databases,
     domains,
     drop,
@@ -64,6 +65,7 @@ from txndb.sql.parse.routinetree import (
     DropRoutine,
     DropTrigger,
 )
+from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
 
 S = TypeVar("S", bound=ast.Statement)
 
@@ -95,6 +97,8 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(CreateAggregate, create_aggregate),
     DdlStatement(CreateStatistics, create_statistics, check=_owner_of("TABLE", "table")),
     DdlStatement(ChangeStatistics, change_statistics),
+    DdlStatement(CreateCollation, collations.create_collation),
+    DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of("COLLATION")),
     DdlStatement(ast.Reindex, indexes.reindex, check=_owner_of("TABLE")),
     DdlStatement(ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of("TABLE", "table")),
     DdlStatement(
@@ -156,6 +160,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     sync_composite_fields(c, before)
     owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
+    collations.record_collation_versions(c, before)
     store_changes(c, before)
 
 

@@ -10,16 +10,17 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.domains import find_domain
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, recorded
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, column_type, recorded
 from txndb.sql.ddl.backfill import each_row
+from txndb.sql.ddl.collations import named_collation, with_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import check_name, storable_type
 from txndb.sql.ddl.definitions import define_check, define_default
 from txndb.sql.ddl.index_columns import row_codegen
-from txndb.sql.ddl.options import collation_oid, record
+from txndb.sql.ddl.options import record
 from txndb.sql.ddl.types import find_type_named, new_type_place
 from txndb.sql.executor.codegen import batch_project
-from txndb.sql.executor.table import TableCodec, column_type
+from txndb.sql.executor.table import TableCodec
 from txndb.sql.optimizer.routine_bodies import located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterDomain, Body, CommentConstraint
@@ -35,8 +36,9 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     domain = c.owned(TypeDesc(await c.new_ids(1), *place, base_oid=oid, typmod=typmod))
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
-    inherited = below and recorded(below).get("typcollation")
-    domain = record(c, domain, typcollation=collation_oid(node.collation, oid, located=False) or inherited)
+    domain = with_collation(c, domain, named_collation(c, node.collation, oid, located=False))
+    if below is not None and node.collation is None:
+        domain = record(c, domain, typcollation=recorded(below).get("typcollation"))
     for constraint in node.constraints:
         domain = _constrained(c, domain, constraint)
     c.apply([domain])

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.collations import user_collation
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, Descriptor, SequenceDesc, TableDesc, recorded
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.store import sequence_key
+from txndb.sql.ddl.collations import own_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.extensions import find_extension
@@ -67,6 +69,10 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
                 c.note(f'type "{name}" does not exist, skipping')
             if found is not None and node.kind == "DOMAIN" and not found.base_oid:
                 raise sql_error("42809", f'"{found.name}" is not a domain')
+        case "COLLATION":
+            found = user_collation(c.statement(), name) if node.if_exists else own_collation(c, name)
+            if found is None:
+                c.note(f'collation "{name}" does not exist, skipping')
         case "EXTENSION":
             found = find_extension(c, name, if_exists=node.if_exists)
             if name.name == PLPGSQL.name:

@@ -11,13 +11,13 @@ from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES
-from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, is_unlogged
+from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, column_type, is_unlogged
 from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, table_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
-from txndb.sql.executor.table import TableCodec, column_type
+from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 
 ACTIONS: Final = {
@@ -160,6 +160,9 @@ def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
 def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int) -> None:
     """Raise 42804 for columns that cannot be compared."""
     child, target = column_type(ours).with_typmod(-1), column_type(theirs).with_typmod(-1)
+    if (child.is_nondeterministic or target.is_nondeterministic) and child.ordering != target.ordering:
+        detail = f'Key columns "{ours.name}" and "{theirs.name}" have incompatible collations.'
+        raise sql_error("42P21", f'foreign key constraint "{name}" cannot be implemented', detail=detail)
     alike = are_alike(child, target)
     cast = None if alike else types.find_cast(child, target, "implicit")
     if not alike and cast is None and child.category + target.category != "DD":

@@ -18,6 +18,7 @@ from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, holds_index_expression
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.collations import column_for
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import bind_index_expression, define_over, syntax_of
 from txndb.sql.executor.codegen import Codegen, Row, batch_assign
@@ -40,11 +41,8 @@ def add_index_column(
     if (element_of(type_) or type_).category == "P":
         raise sql_error("42P16", f"an index expression has pseudo-type {type_}")
     definition = define_over(c.statement(), table, expr, clause)
-    made = ColumnDesc(
-        table.next_position,
-        expression_name(c, table, definition),
-        type_.oid,
-        type_.typmod,
+    made = replace(
+        column_for(c, table.next_position, expression_name(c, table, definition), type_),
         hidden=True,
         generated=definition,
         fields=stored_fields(c.catalog, type_.oid),

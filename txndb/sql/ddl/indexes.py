@@ -8,13 +8,20 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import COLLATIONS, INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.binder.collations import find_collation
+from txndb.sql.catalog.descriptors import (
+    INDEX_METHODS,
+    ColumnDesc,
+    IndexDesc,
+    TableDesc,
+    collation_versions,
+)
 from txndb.sql.catalog.inheritance import children_of
-from txndb.sql.ddl.backfill import backfill_index, rewrite_with_values
+from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import choose_name, is_storable
 from txndb.sql.ddl.definitions import bind_index_expression
-from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns
+from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, computing
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.parse import ast
@@ -63,7 +70,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     """Return an index's definition in a form that does not depend on the positions of its hidden columns."""
     names = [table.column_at(p).name for p in index.inputs]
-    return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="")
+    return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="", collation_versions=())
 
 
 def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
@@ -186,12 +193,19 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
         return
     c.check_no_pending_checks(table, "REINDEX")
+    if table.primary.collation_versions not in ((), collation_versions(table, table.primary)):
+        rebuilt = await c.with_new_index_ids(table)
+        await rewrite_table(
+            c, table, rebuilt, computing(c, rebuilt, bind_index_columns(c, table, table.indexes))
+        )
+        c.apply([rebuilt])
+        return
     bound = bind_index_columns(c, table, chosen)
     if stored := {at: value for at, value in bound.items() if not table.column_at(at).virtual}:
         table = await rewrite_with_values(c, table, table, stored)
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
-        made = replace(index, id=await c.new_ids(1), valid=True)
+        made = replace(index, id=await c.new_ids(1), valid=True, collation_versions=())
         await backfill_index(c, table, made)
         c.discard(table, index)
         table = replace(table, indexes=tuple(made if i is index else i for i in table.indexes))
@@ -208,8 +222,11 @@ def _column(table: TableDesc, name: str) -> ColumnDesc:
 def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> tuple[TableDesc, int, str]:
     """Resolve an index element. Return the table, the column's position, and its part of a generated index name."""
     expr = element.expr
-    if isinstance(expr, ast.Collate) and expr.collation.name in COLLATIONS:
-        expr = expr.arg
+    if isinstance(expr, ast.Collate):
+        collation = find_collation(c.statement(), expr.collation)
+        own = bind_index_expression(c.statement(), table, expr.arg, "index expressions").type
+        if collation.ordering == own.ordering or not own.is_collatable:  # it changes no key
+            expr = expr.arg
     if isinstance(expr, ast.ColumnRef):
         column = _column(table, expr.parts[-1])
         return table, column.position, column.name

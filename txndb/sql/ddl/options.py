@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.collations import find_collation
 from txndb.sql.catalog.descriptors import (
-    COLLATIONS,
     INDEX_METHODS,
     PATTERN_CLASSES,
     ColumnDesc,
@@ -23,7 +23,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
-from txndb.sql.types.core import element_of, type_by_oid
+from txndb.sql.types.core import type_by_oid
 from txndb.versions import Since
 
 T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, DatabaseDesc)
@@ -86,21 +86,14 @@ def with_persistence(c: DdlContext, desc: T, persistence: str) -> T:
     return record(c, desc, relpersistence="u" if persistence == "UNLOGGED" else None)
 
 
-def collation_oid(collation: ast.Name | None, type_oid: int, *, located: bool = True) -> int | None:
-    """Resolve a COLLATE clause for a type. Only text has collations, and only those that are equivalent to "C"."""
-    if collation is None:
-        return None
-    type_, position = type_by_oid(type_oid), collation.pos * located
-    if collation.name not in COLLATIONS or collation.schema not in (None, "pg_catalog"):
-        message = f'collation "{collation}" for encoding "UTF8" does not exist'
-        raise sql_error("42704", message, position=position)
-    if (element_of(type_) or type_).category != "S":
-        raise sql_error("42804", f"collations are not supported by type {type_}", position=position)
-    return COLLATIONS[collation.name]
-
-
-def with_collation(c: DdlContext, column: ColumnDesc, collation: ast.Name | None) -> ColumnDesc:
-    return record(c, column, attcollation=collation_oid(collation, column.type_oid))
+def given_options(options: Sequence[ast.StorageParameter], known: frozenset[str]) -> dict[str, str]:
+    """Return the options by name, without those that are DEFAULT."""
+    for at, option in enumerate(options):
+        if option.name not in known:
+            raise sql_error("42601", f'option "{option.name}" not recognized', position=option.pos)
+        if any(other.name == option.name for other in options[:at]):
+            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
+    return {option.name: option.value for option in options if option.value is not None}
 
 
 def with_key_options(
@@ -110,7 +103,10 @@ def with_key_options(
     collations, classes = [], []
     for element, column in zip(elements, map(table.column_at, index.columns), strict=True):
         name = element.expr.collation if isinstance(element.expr, ast.Collate) else None
-        collations.append(collation_oid(name, column.type_oid, located=False) or 0)
+        found = None if name is None else find_collation(c.statement(), name)
+        if found is not None and not (type_ := type_by_oid(column.type_oid)).is_collatable:
+            raise sql_error("42804", f"collations are not supported by type {type_}")
+        collations.append(0 if found is None or found.id or column.hidden else found.oid)
         classes.append(PATTERN_CLASSES.get(element.opclass, 0))
         if classes[-1] and (type_ := type_by_oid(column.type_oid)).category != "S":
             raise sql_error("42804", f'operator class "{element.opclass}" does not accept data type {type_}')

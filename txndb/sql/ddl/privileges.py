@@ -7,6 +7,7 @@ objects where those are found. A missing object is left to the statement, which 
 from __future__ import annotations
 
 from txndb.errors import sql_error
+from txndb.sql.binder.collations import user_collation
 from txndb.sql.catalog.acl.lists import CREATE, USAGE, Owned
 from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, TypeDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -40,6 +41,8 @@ def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
             return c.catalog.database(name.name)
         case "EXTENSION":
             return c.catalog.extension(here, name.name)
+        case "COLLATION":
+            return user_collation(c.statement(), name)
     return maybe_type(c, name)
 
 
@@ -47,7 +50,7 @@ def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = 
     """Raise 42501 unless the user owns the named object or, with `or_its_schema`, its schema."""
     if c.acl_checker.superuser:
         return
-    if kind in ("SCHEMA", "DATABASE", "EXTENSION", "TYPE", "DOMAIN"):
+    if kind in ("SCHEMA", "DATABASE", "EXTENSION", "TYPE", "DOMAIN", "COLLATION"):
         found = _no_relation(c, kind, name)
         if found is not None and not (or_its_schema and owns_schema(c, getattr(found, "schema_id", 0))):
             c.acl_checker.must_own(found)

@@ -18,6 +18,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.collations import own_collation, rename_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.extensions import comment_extension, move_extension
 from txndb.sql.ddl.lookup import column_of
@@ -73,6 +74,7 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
     renames = {
         "SCHEMA": _rename_schema,
         "EXTENSION": move_extension,
+        "COLLATION": rename_collation,
         "TYPE": _rename_type,
         "DOMAIN": _rename_type,
     }
@@ -130,6 +132,8 @@ def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = Fa
         return c.find_database(name.name)
     if kind == "SCHEMA":
         return c.find_schema(name.name)
+    if kind == "COLLATION":
+        return own_collation(c, name)
     if kind in ("TYPE", "DOMAIN"):
         return find_type_named(c, name)
     if c.index(name) is not None:

@@ -11,22 +11,24 @@ from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import Scope, must_be_here, target_schema_id
 from txndb.sql.binder.targets import DmlTarget
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, rowid_key
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, column_type, rowid_key
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.alter_views import check_view_options
+from txndb.sql.ddl.collations import column_for
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_query
 from txndb.sql.ddl.options import with_persistence, with_storage
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.table import column_type
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.types.core import TEXT, UNKNOWN, SqlType, element_of
 
 
-def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], what: str) -> list[ColumnDesc]:
+def _columns(
+    c: DdlContext, names: list[str], types: list[SqlType], given: tuple[str, ...], what: str
+) -> list[ColumnDesc]:
     """Build the columns for a query's output. Raise 42601 for too many names, or 42701 for a duplicate."""
     if len(given) > len(names):
         raise sql_error("42601", f"{what} specifies more column names than columns")
@@ -35,7 +37,7 @@ def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], wha
         if name in names[:at]:
             raise sql_error("42701", f'column "{name}" specified more than once')
     return [
-        ColumnDesc(at, name, TEXT.oid if type_.oid == UNKNOWN.oid else type_.oid, type_.typmod)
+        column_for(c, at, name, TEXT.with_collation(type_.collation) if type_.oid == UNKNOWN.oid else type_)
         for at, (name, type_) in enumerate(zip(names, types, strict=True))
     ]
 
@@ -50,7 +52,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     st = c.statement()
     query = define_query(st, node.query)
     plan, names = QueryBinder(st).bind_query(restore(c.catalog, query), Scope())
-    columns = _columns(names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
+    columns = _columns(c, names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
     schema_id = await schema_for(c, node.name, _persistence(c, node, st.relations))
     old = c.catalog.relation(c.info.database_id, name, schema_id)
     if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
@@ -140,7 +142,7 @@ async def _make(
     if not c.check_name_free(schema_id, name.name, node.if_not_exists):
         return None
     output = plan_statement(c.statement(), node.query, to_run=False).output or ()
-    columns = _columns([o.name for o in output], [o.type for o in output], node.columns, what)
+    columns = _columns(c, [o.name for o in output], [o.type for o in output], node.columns, what)
     for column in columns:
         if (element_of(type_ := column_type(column)) or type_).category == "P":
             raise sql_error("42P16", f'column "{column.name}" has pseudo-type {type_}')

@@ -44,6 +44,8 @@ class ScanBuilder:
     def __init__(self, table: TableCodec, node: ph.IndexScan, param_count: int) -> None:
         self.table, self.node, self.param_count = table, node, param_count
         self.index = table.index_codec(node.index.id)
+        if self.index.is_outdated:
+            self.index.refuse_outdated()
         self.fetches = not (node.covering or self.index.primary)
 
     def gen(self, rows: ph.Physical | None) -> Codegen:

@@ -440,6 +440,7 @@ class Codegen:
             expr.name == "="
             and not expr.all
             and alike
+            and not left.is_nondeterministic
             and (left.oid in INTEGER_OIDS or left.oid in _PLAIN_OIDS)
         ):
             if self.repeats and is_invariant(expr.array):

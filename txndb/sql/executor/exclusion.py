@@ -13,11 +13,11 @@ from typing import Any, cast
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, sql_error
 from txndb.sql import functions as builtin
-from txndb.sql.catalog.descriptors import table_fields
+from txndb.sql.catalog.descriptors import column_type, table_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.table import IndexCodec, TableCodec, column_type
+from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType

@@ -23,7 +23,14 @@ from txndb.errors import InternalError, SqlError, sql_error
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc, table_fields
+from txndb.sql.catalog.descriptors import (
+    ROOT_ROLE_ID,
+    ForeignKeyDesc,
+    SchemaDesc,
+    TableDesc,
+    column_type,
+    table_fields,
+)
 from txndb.sql.catalog.inheritance import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import session_of
@@ -35,7 +42,7 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.referenced_partition import stored_key
 from txndb.sql.executor.scan_spec import make_program
-from txndb.sql.executor.table import IndexCodec, TableCodec, column_type, table_codec
+from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
@@ -436,10 +443,12 @@ def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
     )
 
 
-def _equality(codec: TableCodec, position: int) -> int:
-    """The oid of a column's type if its keys ignore differences, such as trailing spaces or case. Otherwise 0."""
+def _equality(codec: TableCodec, position: int) -> object:
+    """Return what the keys of a column ignore, such as trailing spaces or case, or None if they ignore nothing."""
     type_ = cast(types.SqlType, codec.types[position])
-    return type_.oid if position in codec.pads or key_form(type_) else 0
+    if type_.is_nondeterministic:
+        return type_.oid, type_.ordering
+    return type_.oid if key_form(type_.with_collation(None)) else None
 
 
 def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Any], Any] | None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from txndb.encoding.keys import encode_bytes, index_prefix
 from txndb.errors import sql_error
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.types import gin_keys
 from txndb.sql.types.core import type_by_oid
 
@@ -34,6 +34,8 @@ class InvertedCodec:
         for name, type_ in zip(index.opclasses, self._types, strict=True):
             if name not in gin_keys.classes_of(type_):  # also when a column is to have another type
                 raise sql_error("42804", f'operator class "{name}" does not accept data type {type_}')
+        if any(column_type(table.column_at(position)).is_nondeterministic for position in index.columns):
+            raise sql_error("0A000", "nondeterministic collations are not supported for inverted indexes")
         self._terms = list(map(gin_keys.terms_of, index.opclasses, self._types))
 
     def _start(self, place: int, term: bytes) -> bytes:

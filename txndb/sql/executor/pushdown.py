@@ -76,7 +76,7 @@ def can_aggregate_partially(keys: Sequence[Expr], aggregates: Sequence[Aggregate
     """Return whether these groups can be computed as partial aggregates."""
     return all(_is_key(key.type) for key in keys) and all(
         a.spec.combine is not None
-        and not (a.distinct or a.order_by or a.filter is not None)
+        and not (a.distinct or a.order_by or a.filter is not None or a.type.ordering)
         and all(arg.type.kind in ("int", "decimal", "bool", "str", "bytes", "uuid") for arg in a.args)
         for a in aggregates
     )

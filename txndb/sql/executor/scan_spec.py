@@ -179,6 +179,12 @@ def _is_free(expr: Expr) -> bool:
     return all([_is_free(c) for c in expr.children()])
 
 
+def _uses_collation(expr: Expr) -> bool:
+    """Whether an operation compares by a collation, which a program cannot express."""
+    orders = isinstance(expr, Call) and expr.name in ("<", "<=", ">", ">=")
+    return any(arg.type.is_nondeterministic or (orders and arg.type.ordering) for arg in expr.children())
+
+
 class _Writer:
     """Serializes expressions. With `extended` it may use the nodes of cluster version 6, and values that can fail."""
 
@@ -189,6 +195,8 @@ class _Writer:
 
     def write(self, expr: Expr) -> Any:
         """Return the nested arrays of an expression, or raise `NotExpressible`."""
+        if _uses_collation(expr):
+            raise NotExpressible
         is_cast = isinstance(expr, Call) and expr.cast and _is_free(expr)
         if isinstance(expr, Const | Param) or is_cast or (self._extended and is_invariant(expr)):
             if expr.type.kind not in _PLAIN_KINDS:

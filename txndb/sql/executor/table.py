@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any
+from typing import Any, NoReturn
 
 from txndb.encoding.keys import (
     NULL,
@@ -22,22 +22,18 @@ from txndb.encoding.keys import (
     prefix_end,
 )
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
+from txndb.errors import sql_error
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, collation_versions, column_type
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
 from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.optimizer.access_paths import stored_positions
-from txndb.sql.types.core import BPCHAR, SqlType, type_by_oid
+from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
 
 Row = tuple[Any, ...]
-
-
-def column_type(column: ColumnDesc) -> SqlType:
-    """A column's type with its modifier."""
-    return type_by_oid(column.type_oid).with_typmod(column.typmod)
 
 
 def _strip(value: str | None) -> str | None:
@@ -70,6 +66,10 @@ class IndexCodec:
         self.end = prefix_end(self.prefix)
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
+        self.is_outdated = index.collation_versions not in ((), collation_versions(table, index))
+        """Whether another version of ICU has made its keys. It can then only be rebuilt."""
+        if self.is_outdated:
+            forms = [form and self.refuse_outdated for form in forms]
         self.kinds = tuple(key_kinds[p] for p in index.columns)
         self.forms = tuple(forms[p] for p in index.columns)
         self.pads = tuple(p in pads for p in index.columns)
@@ -97,6 +97,14 @@ class IndexCodec:
         self.decode_page = page_decoder(stored, self.decode)
         self.entry_values = _taker(self.stored)
         self.pk_slots = tuple(self.stored.index(p) for p in pk)
+
+    def refuse_outdated(self, *_: object) -> NoReturn:
+        raise sql_error(
+            "55000",
+            f'index "{self.index.name}" was built with another version of its collation',
+            detail=f"It was built with version {', '.join(self.index.collation_versions)} of ICU's rules.",
+            hint="Give all nodes the same version of ICU, and then run REINDEX TABLE.",
+        )
 
     def encoder(self, count: int) -> Callable[[Sequence[Any]], bytes]:
         """An encoder of the first `count` key columns."""
@@ -157,7 +165,7 @@ class TableCodec:
                 missing[column.position] = types.parse_text(type_, column.missing)
             if type_.oid == BPCHAR.oid:
                 pads.add(column.position)
-            elif (found := key_form(type_)) is not None:
+            if (type_.oid != BPCHAR.oid or type_.ordering) and (found := key_form(type_)) is not None:
                 formed[column.position] = found
         self.kinds = tuple(kinds)
         self.missing = tuple(missing)

@@ -15,13 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
+from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc, column_type
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.routine_runtime import TriggerEvent, routines_of
-from txndb.sql.executor.table import column_type
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.nested.records import Record, class_of
 

@@ -7,12 +7,14 @@ are not functions: the binder handles them.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from txndb.errors import SqlError, sql_error
+from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import (
     Aggregate,
     Builtin,
@@ -28,7 +30,7 @@ from txndb.sql.functions.resolve import AmbiguousError, bind_polymorphic, choose
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import ANY, UNKNOWN, SqlType, all_types, array_of, element_of, format_type
-from txndb.sql.types.ordering import elements
+from txndb.sql.types.ordering import elements, sort_key
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
@@ -164,6 +166,9 @@ def resolve_aggregate(name: str, arg_types: Sequence[SqlType]) -> Aggregate:
 @lru_cache(maxsize=1024)
 def _resolve_aggregate(name: str, actual: Types) -> Aggregate:
     found = _choose(name, actual, AGGREGATES.get(name, ()))
+    pairs = zip(found.arg_types, actual, strict=True)
+    types = tuple(want.with_collation(have.collation) if want.is_collatable else want for want, have in pairs)
+    found = replace(found, arg_types=types)
     parts: Any = {name: getattr(found, name) for name in ("step", "combine", "final")}
     parts = {name: one(found.arg_types) for name, one in parts.items() if isinstance(one, Generic)}
     return replace(found, **parts)
@@ -191,7 +196,18 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
         hint = "No operator matches the given name and argument "
         hint += f"types. {_ADD_CASTS}" if left else "type. You might need to add an explicit type cast."
         raise sql_error("42883", f"operator does not exist: {_infix(name, left, right)}", hint=hint)
-    return _specialize(_bind_types(found, actual))
+    return _collated(_specialize(_bind_types(found, actual)), actual[0])
+
+
+def _collated(found: Operator, operand: SqlType) -> Operator:
+    """Make a comparison of texts follow the collation of its operands."""
+    if operand.ordering is None or found.name not in WORDS or not found.arg_types[0].is_collatable:
+        return found
+    type_ = found.arg_types[0].with_collation(operand.collation)
+    if found.name in ("=", "<>") and not type_.is_nondeterministic:
+        return found
+    test, key = getattr(operator, WORDS[found.name]), sort_key(type_) or identity
+    return replace(found, fn=lambda a, b: test(key(a), key(b)), source=None)
 
 
 def _infix(name: str, left: SqlType | None, right: SqlType | None) -> str:

@@ -15,6 +15,7 @@ from typing import Final, Protocol, TypeVar
 
 from txndb.errors import sql_error
 from txndb.sql.types.casts import can_coerce, find_cast
+from txndb.sql.types.collations import derived
 from txndb.sql.types.core import (
     ANY,
     ANYARRAY,
@@ -163,6 +164,8 @@ def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> Sq
             continue
         if element is None:
             element = found.base
+        elif found.collation is not None and element.is_collatable and found.oid == element.oid:
+            element = element.with_collation(derived((element.collation, found.collation)))
         elif want in _COMPATIBLE:
             element = type_by_oid(_common(element.oid, found.oid) or element.oid)
     if element is None:
@@ -180,13 +183,21 @@ def concrete(oid: int, element: SqlType | None, actual: SqlType | None = None) -
     if oid not in POLYMORPHIC or element is None:
         return type_by_oid(oid)
     if oid in _ARRAYS:
-        return actual.base if actual is not None and actual.element == element.oid else array_of(element)
+        return (
+            actual.base.with_collation(element.collation)
+            if actual is not None and actual.element == element.oid
+            else array_of(element)
+        )
     return element
 
 
 def common_type(types: Sequence[SqlType], what: str) -> SqlType:
     """The type CASE, COALESCE, UNION, VALUES, ARRAY, GREATEST resolve to (42804 names `what` when there is none)."""
-    known = [t for t in types if t.oid != UNKNOWN_OID]
+    found = _common_type([t for t in types if t.oid != UNKNOWN_OID], what)
+    return found.with_collation(derived(t.collation for t in types)) if found.is_collatable else found
+
+
+def _common_type(known: Sequence[SqlType], what: str) -> SqlType:
     if not known:
         return TEXT
     if all(t == known[0] for t in known):

@@ -61,13 +61,16 @@ def all_of(conditions: list[Expr]) -> Expr:
 
 def sorts_alike(a: SqlType, b: SqlType) -> bool:
     """Whether values of the two types have the same representation and the same order."""
-    return a.oid == b.oid or any(a.oid in group and b.oid in group for group in (_INTEGERS, _TEXTS))
+    is_alike = a.oid == b.oid or any(a.oid in group and b.oid in group for group in (_INTEGERS, _TEXTS))
+    return is_alike and a.ordering == b.ordering
 
 
 def strip_widening(expr: Expr) -> Expr:
     """Remove casts that change the type but not a value's key (int4 to int8, varchar to text)."""
     while isinstance(expr, Call) and expr.cast and len(expr.args) == 1:
         inner = expr.args[0]
+        if inner.type.ordering != expr.type.ordering:
+            break
         if inner.type.oid in _INTEGERS and expr.type.oid in _INTEGERS:
             if _INTEGERS.index(inner.type.oid) > _INTEGERS.index(expr.type.oid):
                 break
@@ -85,7 +88,11 @@ def as_column(expr: Expr) -> Col | None:
 
 def is_hashable_pair(a: SqlType, b: SqlType) -> bool:
     """Whether equal values of the two types have equal hash keys."""
-    return (a.oid == b.oid or {a.oid, b.oid} <= INTEGER_OIDS) and a.kind != "interval"
+    return (
+        (a.oid == b.oid or {a.oid, b.oid} <= INTEGER_OIDS)
+        and a.kind != "interval"
+        and a.ordering == b.ordering
+    )
 
 
 def equal_sides(condition: Expr, *, volatile: bool = False) -> Pair | None:

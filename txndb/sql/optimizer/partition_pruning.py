@@ -110,5 +110,7 @@ def _compares_key(key: Expr, side: Expr, value: Expr, type_: SqlType | None) -> 
     """Whether `side` is the partition key, and `value` is known before the scan and sorts as the key does."""
     if type_ is None or key not in (side, strip_widening(side)) or columns_of(value) or is_volatile(value):
         return False
+    if not key.type.ordering == side.type.ordering == type_.ordering:
+        return False
     oids = {key.type.oid, side.type.oid, type_.oid}
     return len(oids) == 1 or oids <= INTEGER_OIDS or oids <= TEXT_OIDS

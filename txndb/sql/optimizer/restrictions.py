@@ -30,7 +30,7 @@ from txndb.sql.plan.expr import (
 )
 from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import sort_key
-from txndb.sql.types.core import BOOL, TEXT, TEXT_OIDS, type_by_oid
+from txndb.sql.types.core import BOOL, TEXT, TEXT_OIDS, element_of
 from txndb.sql.types.text.patterns import like_prefix
 
 Kind = Literal["equal", "null", "list", "array", "low", "high"]
@@ -93,13 +93,15 @@ class RestrictionFinder:
                 yield from self._comparison(left, condition.name, right, condition) or self._comparison(
                     right, COMMUTED[condition.name], left, condition
                 )
-            case Call(name="~~" | "^@" | "starts_with", args=(side, value)) if side.type.oid in TEXT_OIDS:
+            case Call(name="~~" | "^@" | "starts_with", args=(side, value)) if (
+                side.type.oid in TEXT_OIDS and not side.type.ordering
+            ):
                 if (column := self._compared(side, (value,))) and not isinstance(condition.fn, RoutineCall):
                     yield from _prefix_range(column, value, condition)
             case InList() if column := self._compared(condition.arg, condition.items):
                 yield Restriction(column, "list", condition.items, condition)
             case Quantified(name="=", all=False, array=array) if self._is_value(array):
-                if column := self._compared(condition.left, (Const(type_by_oid(array.type.element), None),)):
+                if column := self._compared(condition.left, (Const(element_of(array.type) or TEXT, None),)):
                     yield Restriction(column, "array", (array,), condition)
             case IsTest(test="NULL") if (
                 column := self.column(condition.arg)

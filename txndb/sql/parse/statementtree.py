@@ -186,6 +186,21 @@ class CreateDomain(Statement, frozen=True, eq=False):
     collation: Name | None = None
 
 
+class CreateCollation(Statement, frozen=True, eq=False):
+    """CREATE COLLATION with options, or FROM `source`."""
+
+    name: Name
+    if_not_exists: bool = False
+    options: tuple[StorageParameter, ...] = ()
+    source: Name | None = None
+
+
+class RefreshCollation(Statement, frozen=True, eq=False):
+    """ALTER COLLATION … REFRESH VERSION."""
+
+    name: Name
+
+
 class CreateDatabase(Statement, frozen=True, eq=False):
     name: str
     options: tuple[StorageParameter, ...] = ()

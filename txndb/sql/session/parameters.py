@@ -28,6 +28,8 @@ class FunctionParameters:
         key = name.lower()
         if key in ("server_version", "session_authorization", "is_superuser"):
             return context.parameters[key]
+        if key in ("lc_collate", "lc_ctype"):
+            return context.info.locale.get(key.replace("lc_", "dat")) or context.settings.show(name)
         if key == "transaction_read_only":
             block = self._transactions.current
             return "on" if (context.reads_only if block is None else block.read_only) else "off"

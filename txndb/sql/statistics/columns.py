@@ -8,10 +8,9 @@ from typing import Any, Final
 import msgspec
 
 from txndb.encoding.rows import row_codec
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.statistics import ColumnStatistics
 from txndb.sql.executor.composites import with_composites
-from txndb.sql.executor.table import column_type
 
 ColumnKey = tuple[int, int]
 """(0, position) for a stored column. The position of a virtual column can change, so its key is the id of its index and

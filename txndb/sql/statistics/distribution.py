@@ -17,9 +17,8 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.sql.bridge import yield_point
-from txndb.sql.catalog.descriptors import ColumnDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, column_type
 from txndb.sql.catalog.statistics import has_histogram
-from txndb.sql.executor.table import column_type
 from txndb.sql.statistics.columns import ColumnKey, ColumnRecord, value_codec
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.ordering import compares, sort_key

@@ -26,6 +26,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.system import (
     activity,
     builtin,
+    collations,
     comments,
     dependencies,
     extensions,
@@ -50,7 +51,18 @@ from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, read_relations, virtual_table
 
-_MODULES: Final = (activity, builtin, comments, dependencies, extensions, objects, partitions, roles, views)
+_MODULES: Final = (
+    activity,
+    builtin,
+    collations,
+    comments,
+    dependencies,
+    extensions,
+    objects,
+    partitions,
+    roles,
+    views,
+)
 _WAITING: Final = (statements, table_statistics)
 """The rows of these modules are made for each scan, and may take long or have to wait."""
 _MAKERS: Final[dict[str, Maker]] = {

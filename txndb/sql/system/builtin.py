@@ -17,7 +17,6 @@ import msgspec
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
-    COLLATIONS,
     INDEX_METHODS,
     PATTERN_CLASSES,
     PG_CATALOG_OID,
@@ -355,6 +354,7 @@ class Builtins:
             "typdefault": default,
             "typdefaultbin": default,
             **recorded(stored),
+            **({"typcollation": stored.collation.oid} if stored.collation else {}),
         }
 
 
@@ -486,23 +486,6 @@ def pg_tablespace(view: View) -> Iterator[Row]:
     """List the tablespace names that clients expect, although all data is in one place."""
     yield {"oid": 1663, "spcname": "pg_default", "spcowner": ROOT_ROLE_ID}
     yield {"oid": 1664, "spcname": "pg_global", "spcowner": ROOT_ROLE_ID}
-
-
-def pg_collation(view: View) -> Iterator[Row]:
-    """Text is compared by code point, whatever the collation is called."""
-    for name, oid in COLLATIONS.items():
-        locale = {"default": None, "ucs_basic": "C"}.get(name, name)
-        yield {
-            "oid": oid,
-            "collname": name,
-            "collnamespace": PG_CATALOG_OID,
-            "collowner": ROOT_ROLE_ID,
-            "collprovider": "c" if locale else "d",
-            "collisdeterministic": True,
-            "collencoding": -1,
-            "collcollate": locale,
-            "collctype": locale,
-        }
 
 
 def type_names(args: Iterable[int]) -> str:

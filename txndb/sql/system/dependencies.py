@@ -112,7 +112,12 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
     for name, system_catalog, oid in _members(builtins):
         if name and EXTENSIONS[name].id in installed:
             yield _row((system_catalog, oid, 0), installed[EXTENSIONS[name].id], "e")
-    for found in (*catalog.relations(here), *catalog.types(here), *catalog.functions(here)):
+    for found in (
+        *catalog.relations(here),
+        *catalog.types(here),
+        *catalog.functions(here),
+        *catalog.collations(here),
+    ):
         own = _located(catalog, Address(found.id))
         yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
         if isinstance(found, TypeDesc):

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.descriptors import (
-    COLLATIONS,
     ArgumentDesc,
     ColumnDesc,
     SequenceDesc,
@@ -21,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.inheritance import table_of, visible_columns
+from txndb.sql.system.collations import collation_name
 from txndb.sql.system.objects import (
     ACTION_NAMES,
     collation_of,
@@ -140,11 +140,11 @@ def size_columns(type_oid: int, typmod: int) -> dict[str, Any]:
 
 def collation_columns(view: View, column: ColumnDesc) -> Row:
     """Return the columns that name a collation, unless it is the default."""
-    oid = collation_of(view.catalog, column)
-    for name in (name for name, known in COLLATIONS.items() if known == oid and name != "default"):
+    schema, name = collation_name(view.catalog, collation_of(view.catalog, column)) or ("", "default")
+    if name != "default":
         return {
             "collation_catalog": view.info.database,
-            "collation_schema": "pg_catalog",
+            "collation_schema": schema,
             "collation_name": name,
         }
     return {}
@@ -230,6 +230,7 @@ def info_columns(view: View) -> Iterator[Row]:
         for column in found.columns:
             yield {
                 **_stored_column(view, found, column),
+                **collation_columns(view, column),
                 "is_updatable": yes(column.position in found.writable),
             }
     for table in view.catalog.tables(view.info.database_id):

@@ -7,8 +7,9 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.sql.binder.printing import definition_sql
-from txndb.sql.catalog.descriptors import COLLATIONS, ArgumentDesc, ColumnDesc, TypeDesc, recorded
+from txndb.sql.catalog.descriptors import ArgumentDesc, ColumnDesc, TypeDesc, recorded
 from txndb.sql.catalog.signatures import argument_oid
+from txndb.sql.system.collations import all_collations
 from txndb.sql.system.information_schema import collation_columns, info_columns, size_columns
 from txndb.sql.system.objects import qualified_name, specific_name
 from txndb.sql.system.relations import Maker, Row, View
@@ -28,7 +29,15 @@ def _types(view: View) -> list[TypeDesc]:
 def _value_of(domain: TypeDesc) -> ColumnDesc:
     """Describe a domain's values as a column of its base type."""
     collation = tuple(("attcollation", oid) for oid in recorded(domain).values())
-    return ColumnDesc(0, "", domain.base_oid, domain.typmod, domain_id=domain.domain_id, recorded=collation)
+    return ColumnDesc(
+        0,
+        "",
+        domain.base_oid,
+        domain.typmod,
+        domain_id=domain.domain_id,
+        recorded=collation,
+        collation=domain.collation,
+    )
 
 
 def domains(view: View) -> Iterator[Row]:
@@ -107,10 +116,10 @@ def element_types(view: View) -> Iterator[Row]:
 
 
 def _collations(more: Row, view: View) -> Iterator[Row]:
-    for name in COLLATIONS:
+    for schema, name in all_collations(view):
         yield {
             "collation_catalog": view.info.database,
-            "collation_schema": "pg_catalog",
+            "collation_schema": schema,
             "collation_name": name,
             **more,
         }

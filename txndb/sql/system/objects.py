@@ -16,7 +16,6 @@ from txndb.sql.catalog.acl.lists import acl_of
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import (
     ALWAYS_NULL,
-    COLLATIONS,
     FIRST_USER_ID,
     INDEX_METHODS,
     PATTERN_CLASSES,
@@ -51,6 +50,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.builtin import INVERTED_CLASSES, OPERATOR_CLASS_BY_TYPE, type_facts
+from txndb.sql.system.collations import collation_name
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type
@@ -256,6 +256,8 @@ def _attribute(
 
 def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
     """Return the oid of a column's collation: its own, its domain's or its type's. It is 0 if the type has none."""
+    if column.collation is not None:
+        return column.collation.oid
     domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
     given = recorded(column).get("attcollation") or domain.get("typcollation")
     return given or type_facts(column.type_oid).collation
@@ -412,7 +414,8 @@ def _key_options(context: CatalogContext, table: TableDesc, index: IndexDesc, at
     """Return an index column's COLLATE clause and pattern operator class, where they are not the defaults."""
     collation, opclass = (_key_option(table, index, name, at) for name in ("indcollation", "indclass"))
     usual = collation_of(context.catalog, table.column_at(index.columns[at]))
-    words = [f" COLLATE {quote_ident(name)}" for name, oid in COLLATIONS.items() if usual != oid == collation]
+    name = collation_name(context.catalog, collation) if collation != usual else None
+    words = [f" COLLATE {quote_ident(name[1])}"] if name else []
     return "".join(words + [f" {name}" for name, oid in PATTERN_CLASSES.items() if oid == opclass])
 
 

@@ -10,11 +10,10 @@ from typing import Any, Final, NamedTuple
 from txndb.errors import TxndbError
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import SELECT
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import ColumnStatistics, TableSummary, has_histogram
 from txndb.sql.catalog.virtual import CatalogContext, Rows, SessionInfo
-from txndb.sql.executor.table import column_type
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Relation, Row, View

@@ -22,6 +22,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.types import representations as values
 from txndb.sql.types import typmods
+from txndb.sql.types.collations import Collation
 from txndb.sql.types.representations import Representation
 from txndb.versions import Since
 
@@ -42,6 +43,25 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     array: int = 0
     fields: tuple[tuple[str, SqlType], ...] = ()
     """For a row type, the names and types of the fields if they are known."""
+    collation: Collation | None = None
+    """For text and arrays of text, the collation if it is not that of code points by default."""
+
+    def with_collation(self, collation: Collation | None) -> SqlType:
+        return self if collation == self.collation else msgspec.structs.replace(self, collation=collation)
+
+    @property
+    def is_collatable(self) -> bool:
+        return (type_by_oid(self.element) if self.element else self).category == "S"
+
+    @property
+    def ordering(self) -> tuple[str, bool] | None:
+        """What the order of texts depends on, or None if it is that of code points or the type is no text."""
+        return None if self.collation is None else self.collation.ordering
+
+    @property
+    def is_nondeterministic(self) -> bool:
+        """Whether its collation calls some different texts equal."""
+        return self.collation is not None and not self.collation.deterministic
 
     def with_typmod(self, typmod: int) -> SqlType:
         """The same type under another modifier."""
@@ -65,7 +85,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     @property
     def base(self) -> SqlType:
         """The same type without a modifier."""
-        return self if self.typmod < 0 else type_by_oid(self.oid)
+        return self if self.typmod < 0 else type_by_oid(self.oid).with_collation(self.collation)
 
     def __str__(self) -> str:
         return format_type(self.oid, self.typmod)
@@ -334,14 +354,14 @@ def array_of(element: SqlType) -> SqlType:
     found = find_type(element.array)
     if found is None:
         raise sql_error("42704", f"could not find array type for data type {format_type(element.oid)}")
-    return found
+    return found.with_collation(element.collation)
 
 
 def element_of(array: SqlType) -> SqlType | None:
     """The element type of an array type (modifier kept), or None for another type."""
     if not array.element:
         return None
-    return type_by_oid(array.element).with_typmod(array.typmod)
+    return type_by_oid(array.element).with_typmod(array.typmod).with_collation(array.collation)
 
 
 def is_type_name(name: str) -> bool:

@@ -3,8 +3,9 @@
 `sort_key(type)` maps a value to something whose Python order is the type's SQL order, `group_key(type)` to something
 hashable whose equality is the type's SQL equality (GROUP BY, DISTINCT, hash joins). None means that the value itself
 will do. The caller handles NULL.
-Text compares by code point (collation "C"; for UTF-8 the same as by byte). CHAR(n) ignores trailing blanks. NaN equals
-itself and is greatest. Intervals compare at 30 days a month. Arrays compare element by element, NULL elements last;
+Text compares by its collation, or else by code point (for UTF-8 the same as by byte).
+CHAR(n) ignores trailing blanks. NaN equals itself and is greatest. Intervals compare at 30 days a month.
+Arrays compare element by element, NULL elements last;
 where one's elements begin the other's, the shorter is less, and of equal ones that with fewer dimensions.
 Records compare field by field, each as its type does, NULL fields last and equal to each other.
 """
@@ -51,11 +52,15 @@ def sort_key(sql_type: SqlType) -> Key | None:
         return float_sort_key
     if sql_type.kind == "decimal":
         return decimals.sort_key
+    if sql_type.collation and sql_type.collation.locale and sql_type.kind == "str":
+        return sql_type.collation.sort_key(values_of(sql_type).order)
     return _usual_key(sql_type, sort_key)
 
 
 def group_key(sql_type: SqlType) -> Key | None:
     """The equality key function of a type, None when values compare and hash by themselves."""
+    if sql_type.is_nondeterministic:
+        return sort_key(sql_type)
     return _not_nan if sql_type.kind in ("float", "decimal") else _usual_key(sql_type, group_key)
 
 
@@ -83,6 +88,8 @@ def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
         return "bytes", _array_form(element)
     if sql_type.category == "R":
         return "bytes", multiranges.key_form if sql_type.oid in MULTIRANGES else ranges.key_form
+    if sql_type.ordering and (key := sort_key(sql_type)):
+        return "bytes", key
     return values_of(sql_type).key
 
 

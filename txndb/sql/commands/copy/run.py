@@ -24,7 +24,7 @@ from txndb.errors import (
 )
 from txndb.sql import types
 from txndb.sql.binder.targets import has_instead, view_as_table
-from txndb.sql.catalog.descriptors import TableDesc, ViewDesc, is_rowid
+from txndb.sql.catalog.descriptors import TableDesc, ViewDesc, column_type, is_rowid
 from txndb.sql.commands.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.layout import Layout, layout_of
@@ -35,7 +35,6 @@ from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
-from txndb.sql.executor.table import column_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan

@@ -59,7 +59,7 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
             "operator classes in partition keys are not supported", position=element.pos
         )
     if any("record" in node.type.row_kind for node in walk(bound)) or (
-        strategy == "hash" and not is_hashed(type_)
+        strategy == "hash" and (type_.is_nondeterministic or not is_hashed(type_))
     ):
         raise FeatureNotSupportedError(
             f"partitioning by {strategy} of {type_} is not supported", position=element.pos
@@ -71,6 +71,7 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
         type_.typmod,
         column,
         "" if column else deparse(expr),
+        type_.collation.implicit if type_.collation and type_.ordering else None,
     )
 
 

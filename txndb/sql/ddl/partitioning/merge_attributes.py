@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, copied
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, column_type, copied
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
@@ -25,6 +25,8 @@ def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
     """Raise 42804 unless two columns have the same type."""
     if (one.type_oid, one.typmod, one.domain_id) != (other.type_oid, other.typmod, other.domain_id):
         raise sql_error("42804", f'column "{one.name}" has a type conflict')
+    if column_type(one).ordering != column_type(other).ordering:
+        raise sql_error("42P21", f'column "{one.name}" has a collation conflict')
 
 
 def merged_columns(

@@ -19,7 +19,7 @@ from txndb.sql.optimizer.sorting import sort_costs, sort_rows
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Expr, Param, Quantified, columns_of, is_volatile, walk
-from txndb.sql.types import group_key
+from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, array_of
 
 BATCHED_PLANS_MAX: Final = 40
@@ -249,7 +249,7 @@ def _is_plain(key: Expr) -> bool:
     """Whether the values compare, hash and sort as Python's do, and can be computed twice."""
     return (
         key.type.kind in ("int", "str", "bytes", "uuid")
-        and group_key(key.type) is None
+        and sort_key(key.type) is None
         and not is_volatile(key)
     )
 

@@ -10,6 +10,7 @@ from txndb.sql.parse.routinetree import (
     CommentConstraint,
     CreateComposite,
 )
+from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
 from txndb.sql.parse.tokens import Token
 
 create_composite = NodeBuilder(CreateComposite, "name attributes", attributes=())
@@ -19,6 +20,12 @@ rename_attribute = NodeBuilder(ast.RenameColumn, "old new _cascade")
 retype_attribute = NodeBuilder(ast.SetType, "column type _cascade")
 alter_domain = NodeBuilder(AlterDomain, "name action")
 domain_default = NodeBuilder(ast.SetDefault, "expr", column="")
+create_collation = NodeBuilder(CreateCollation, "if_not_exists name options")
+copy_collation = NodeBuilder(CreateCollation, "if_not_exists name source")
+rename_collation = NodeBuilder(ast.Rename, "name new", kind="COLLATION")
+move_collation = NodeBuilder(ast.Rename, "name new", kind="COLLATION", schema=True)
+own_collation = NodeBuilder(ast.Owner, "name role", kind="COLLATION")
+refresh_collation = NodeBuilder(RefreshCollation, "name")
 rename_domain = NodeBuilder(ast.Rename, "name new", kind="DOMAIN")
 move_domain = NodeBuilder(ast.Rename, "name new", kind="DOMAIN", schema=True)
 own_domain = NodeBuilder(ast.Owner, "name role", kind="DOMAIN")

@@ -1,0 +1,68 @@
+"""What PostgreSQL cannot show about collations: a database's default, and a missing or upgraded ICU library."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sql.harness import Database, error_of, rows, run_async
+from txndb.sql.types import icu
+
+
+@pytest.mark.parametrize("locale", ["LOCALE 'en_US.UTF-8'", "LOCALE_PROVIDER icu ICU_LOCALE 'en'"])
+def test_a_database_has_a_default_collation(locale):
+    async def run():
+        db = Database()
+        await (await db.session()).execute(f"CREATE DATABASE x {locale}")
+        session = await db.session("x")
+        await session.execute('CREATE TABLE t (s text PRIMARY KEY, c text COLLATE "C")')
+        await session.execute("INSERT INTO t VALUES ('B', 'B'), ('a', 'a')")
+        assert await rows(session, "SELECT min(s), min(c), min(c || s), 'a' < 'B' FROM t") == [
+            ("a", "B", "BB", True)
+        ]
+        assert await rows(session, "SELECT DISTINCT * FROM (VALUES ('B'), ('a')) v ORDER BY 1") == [
+            ("a",),
+            ("B",),
+        ]
+        assert await rows(session, "SELECT s FROM t WHERE s > 'a' ORDER BY s") == [("B",)]
+        by_field = "SELECT DISTINCT ON (j ->> 0) j ->> 0 FROM (SELECT to_jsonb(ARRAY[c]) j FROM t) q ORDER BY j ->> 0"
+        assert await rows(session, by_field) == [("a",), ("B",)]
+        assert await rows(session, "SHOW lc_collate") == [("C" if "icu" in locale else "en_US.UTF-8",)]
+
+    run_async(run())
+
+
+@pytest.mark.parametrize("key", ["s", "k"])
+def test_an_index_of_another_version_is_refused_until_it_is_rebuilt(monkeypatch, key):
+    async def run():
+        session = await Database().session()
+        await session.execute(
+            f'CREATE TABLE t (k int UNIQUE, s text COLLATE "fi-x-icu" UNIQUE, PRIMARY KEY ({key}))'
+        )
+        await session.execute("CREATE INDEX ON t (lower(s))")
+        await session.execute("INSERT INTO t VALUES (1, 'a'), (2, 'B')")
+        collator = icu.collator("fi")
+        old_key = collator.key
+        monkeypatch.setattr(collator, "version", "999.1")
+        monkeypatch.setattr(collator, "key", lambda text: b"\x07" + old_key(text))
+        await session.execute("COMMENT ON TABLE t IS 'a restart would drop its plans too'")
+        for statement in ("SELECT k FROM t WHERE s = 'a'", "INSERT INTO t VALUES (3, 'a')", "DELETE FROM t"):
+            assert (await error_of(session, statement)).code == "55000"
+        await session.execute("REINDEX TABLE t")
+        assert await rows(session, "SELECT k FROM t WHERE s = 'a'") == [(1,)]
+        assert await rows(session, "SELECT k FROM t WHERE lower(s) = 'b'") == [(2,)]
+        assert (await error_of(session, "INSERT INTO t VALUES (3, 'a')")).code == "23505"
+
+    run_async(run())
+
+
+def test_a_missing_library_is_named(monkeypatch):
+    async def run():
+        session = await Database().session()
+        error = await error_of(session, """SELECT 'a' COLLATE "en-x-icu" """)
+        assert (error.code, "ICU library" in error.message) == ("0A000", True)
+        await session.execute("CREATE DATABASE x LOCALE 'de_DE.UTF-8'")
+        assert "code point" in session.notices[-1].message
+
+    icu.collator.cache_clear()
+    monkeypatch.setattr(icu, "_functions", dict)
+    run_async(run())

@@ -1,0 +1,118 @@
+"""Finds collations by name, and gives expressions the collations under which they are compared.
+
+Invariant: the arguments of a comparison all have the collation that it uses. So an index, a sort or a join can tell
+from the types alone whether it has the same order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.coerce import retype, type_display
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.definitions import node
+from txndb.sql.catalog.descriptors import CollationDesc
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import (
+    Aggregate,
+    Call,
+    Case,
+    Coalesce,
+    Expr,
+    Let,
+    MakeArray,
+    MinMax,
+    Subscript,
+    WindowCall,
+)
+from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, derived
+from txndb.sql.types.core import NAME, UNKNOWN
+
+_COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
+_SEARCHES: Final = frozenset(
+    """~~ !~~ ~~* !~~* ~ !~ ~* !~* ^@ position strpos replace split_part starts_with string_to_array regexp_count
+    regexp_instr regexp_like regexp_match regexp_replace regexp_split_to_array regexp_substr""".split()  # noqa: SIM905
+)
+
+
+def user_collation(st: BindContext, name: ast.Name) -> CollationDesc | None:
+    found = st.catalog.by_id(name.oid) if name.oid else None
+    if isinstance(found, CollationDesc):
+        return found
+    schemas = st.catalog.schemas_named(st.info.database_id, st.schemas_of(name.parts, name.pos))
+    return next(
+        filter(None, (st.catalog.collation(st.info.database_id, name.name, one.id) for one in schemas)), None
+    )
+
+
+def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collation:
+    """Return the named collation, or raise 42704."""
+    if name.schema in (None, "pg_catalog") and not name.oid:
+        if name.name == DEFAULT.name:
+            return st.collation or DEFAULT
+        if (found := built_in(name.name)) is not None:
+            return found
+    if (own := user_collation(st, name)) is None:
+        raise sql_error("42704", f'collation "{name}" for encoding "UTF8" does not exist', position=position)
+    if resolver := st.resolving(name):
+        resolver.relations[name.pos] = node("relation", own.id, False)
+    return own.collation
+
+
+def bind_collate(st: BindContext, value: Expr, clause: ast.Collate) -> Expr:
+    """Apply a COLLATE clause."""
+    collation = replace(find_collation(st, clause.collation, clause.pos), explicit=True)
+    if value.type.oid == UNKNOWN.oid:  # it stays untyped
+        return replace(value, type=value.type.with_collation(collation))
+    if not value.type.is_collatable:
+        message = f"collations are not supported by type {type_display(value.type)}"
+        raise sql_error("42804", message, position=clause.pos)
+    return retype(value, value.type.with_collation(collation))
+
+
+def _collations_in(exprs: Sequence[Expr]) -> Iterator[Collation]:
+    for expr in exprs:
+        if expr.type.collation is not None:
+            yield expr.type.collation
+
+
+def with_derived_collation(st: BindContext, expr: Expr) -> Expr:
+    """Give a computed text the collation of the texts that it is computed from, or else the database's."""
+    if expr.type.collation is not None or not isinstance(expr, _COMPUTED) or not expr.type.is_collatable:
+        return expr
+    parts = expr.args if isinstance(expr, Aggregate | WindowCall) else expr.children()
+    found = derived(_collations_in(parts)) or _default_for(st, (expr, *parts))
+    return expr if found is None else replace(expr, type=expr.type.with_collation(found))
+
+
+def _default_for(st: BindContext, exprs: Sequence[Expr]) -> Collation | None:
+    """Return the database's collation, unless one of the values is a name, which has the collation "C"."""
+    return Collation("C") if st.collation and any(one.type.oid == NAME.oid for one in exprs) else st.collation
+
+
+def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -> list[Expr]:
+    """Return values with the collation under which they are compared. Equality is the same under every default."""
+    found = derived(_collations_in(args)) or (_default_for(st, args) if for_order else None)
+    if found == INDETERMINATE:
+        hint = "Use the COLLATE clause to set the collation explicitly."
+        raise sql_error(
+            "42P22", "could not determine which collation to use for string comparison", hint=hint
+        )
+    return [
+        retype(arg, arg.type.with_collation(found))
+        if found is not None and arg.type.is_collatable and arg.type.ordering != found.ordering
+        else arg
+        for arg in args
+    ]
+
+
+def check_search(name: str, args: Sequence[Expr]) -> None:
+    """Refuse to look for a part of a text whose collation may call different bytes equal."""
+    if name in _SEARCHES and not (derived(_collations_in(args)) or DEFAULT).deterministic:
+        raise FeatureNotSupportedError(
+            "nondeterministic collations are not supported for pattern matching or substring searches"
+        )

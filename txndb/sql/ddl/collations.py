@@ -1,0 +1,144 @@
+"""CREATE COLLATION and ALTER COLLATION, the collations of columns, and the versions of those of indexes."""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.collations import find_collation, user_collation
+from txndb.sql.binder.scope import must_be_here, target_schema_id
+from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc, collation_versions
+from txndb.sql.catalog.parameters import boolean
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.options import given_options, record
+from txndb.sql.parse import ast
+from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
+from txndb.sql.types import icu
+from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, icu_locale
+from txndb.sql.types.core import NAME, SqlType, type_by_oid
+from txndb.versions import Since
+
+T = TypeVar("T", ColumnDesc, TypeDesc)
+_OPTIONS: Final = frozenset(("locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"))
+
+
+async def create_collation(c: DdlContext, node: CreateCollation) -> str:
+    c.needs("collations", node.pos, Since.COLLATIONS)
+    must_be_here(c.info, node.name)
+    schema_id, name = target_schema_id(c.catalog, c.info, node.name), node.name.name
+    if node.source is None:
+        locale, deterministic = _defined(node)
+    elif (source := find_collation(c.statement(), node.source)).name == DEFAULT.name:
+        raise sql_error("42P17", 'collation "default" cannot be copied')
+    else:
+        locale, deterministic = source.locale, source.deterministic
+    if c.catalog.collation(c.info.database_id, name, schema_id) is not None:
+        c.duplicate("42710", f'collation "{name}"', node.if_not_exists)
+    else:
+        made = CollationDesc(await c.new_ids(1), c.info.database_id, schema_id, name, locale, deterministic)
+        c.apply([c.owned(made)])
+    return "CREATE COLLATION"
+
+
+def _defined(node: CreateCollation) -> tuple[str, bool]:
+    """Return the ICU locale that the options ask for, and whether the collation is deterministic."""
+    given = given_options(node.options, _OPTIONS)
+    provider, deterministic = (
+        given.get("provider", "libc").lower(),
+        boolean(given.get("deterministic", "true")),
+    )
+    if provider not in ("icu", "libc"):
+        raise sql_error("42P17", f"unrecognized collation provider: {provider}")
+    if deterministic is None:
+        raise sql_error("42601", "deterministic requires a Boolean value")
+    name = given.get("locale", given.get("lc_collate") if provider == "libc" else None)
+    if name is None:
+        raise sql_error(
+            "42P17", f'parameter "{"locale" if provider == "icu" else "lc_collate"}" must be specified'
+        )
+    if provider == "icu":
+        icu.collator(name or "und")
+        return name or "und", deterministic
+    if not deterministic:
+        raise FeatureNotSupportedError("nondeterministic collations not supported with this provider")
+    if icu_locale(name) and built_in(name) is None:
+        raise sql_error("22023", f'could not create locale "{name}"')
+    return icu_locale(name), True
+
+
+def own_collation(c: DdlContext, name: ast.Name) -> CollationDesc:
+    """Return a user's collation. Raise 42704 if there is none, or 42501 for a built-in one."""
+    find_collation(c.statement(), name)
+    if (found := user_collation(c.statement(), name)) is None:
+        raise sql_error("42501", f'permission denied: "{name.name}" is a built-in collation')
+    return found
+
+
+def rename_collation(c: DdlContext, node: ast.Rename) -> None:
+    found = own_collation(c, node.name)
+    name, schema_id = (found.name, c.find_schema(node.new).id) if node.schema else (node.new, found.schema_id)
+    if c.catalog.collation(c.info.database_id, name, schema_id) not in (None, node.schema and found):
+        raise sql_error("42710", f'collation "{name}" already exists')
+    c.apply([replace(found, name=name, schema_id=schema_id)])
+
+
+async def refresh_collation(c: DdlContext, node: RefreshCollation) -> str:
+    """Run ALTER COLLATION … REFRESH VERSION. Versions are stored with indexes, where REINDEX refreshes them."""
+    find_collation(c.statement(), node.name)
+    c.note("version has not changed")
+    return "ALTER COLLATION"
+
+
+def named_collation(
+    c: DdlContext, name: ast.Name | None, type_oid: int, *, located: bool = True
+) -> Collation | None:
+    """Resolve the COLLATE clause of a definition, if there is one."""
+    if name is None:
+        return None
+    type_, position = type_by_oid(type_oid), name.pos * located
+    found = find_collation(c.statement(), name, position)
+    if not type_.is_collatable:
+        raise sql_error("42804", f"collations are not supported by type {type_}", position=position)
+    return found
+
+
+def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
+    """Give a column or a domain this collation, or else that of its domain or its database. A built-in collation that
+    changes no order is only recorded for the catalog."""
+    type_ = type_by_oid(desc.type_oid if isinstance(desc, ColumnDesc) else desc.base_oid)
+    if collation == INDETERMINATE:
+        raise sql_error(
+            "42P22", f'no collation was derived for column "{desc.name}" with collatable type {type_}'
+        )
+    default, domain = c.catalog.default_collation(c.info.database_id), c.catalog.by_id(desc.domain_id)
+    if collation is None and isinstance(domain, TypeDesc):
+        collation = domain.collation
+    elif collation is None and type_.is_collatable and type_.oid != NAME.oid:
+        collation = default
+    is_plain = collation is None or not (collation.locale or collation.id or default)
+    if not is_plain:
+        c.needs("columns with this collation", version=Since.COLLATIONS)
+    field = "attcollation" if isinstance(desc, ColumnDesc) else "typcollation"
+    desc = record(c, desc, **{field: collation.oid if collation and is_plain else None})
+    return replace(desc, collation=None if collation is None or is_plain else collation.implicit)
+
+
+def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> ColumnDesc:
+    """Return a column for the values of an expression."""
+    return with_collation(c, ColumnDesc(position, name, type_.oid, type_.typmod), type_.collation)
+
+
+def record_collation_versions(c: DdlContext, before: Catalog) -> None:
+    """Record in each index that was built by this statement which versions of collations made its keys."""
+    for old, table in c.catalog.changes_since(before):
+        if isinstance(table, TableDesc) and any(column.collation for column in table.columns):
+            known = {index.id for index in old.all_indexes} if isinstance(old, TableDesc) else ()
+            for index in table.all_indexes:
+                if index.id not in known:
+                    table = table.with_index(
+                        replace(index, collation_versions=collation_versions(table, index))
+                    )
+            c.apply([table])

@@ -1,0 +1,100 @@
+"""Collations, and how that of an expression follows from those of its parts (PostgreSQL 15 documentation, 24.2.1).
+
+A text type carries its collation (`SqlType.collation`), and all that orders, groups or indexes values follows the type.
+Without one, text is ordered by code point.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from typing import Final
+from zlib import crc32
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.types import icu
+
+CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
+"""The oids of the collations that need no library. The default orders otherwise in a database with a locale."""
+_ICU_OIDS: Final = 1 << 31
+"""The oids of ICU's collations are hashes of their names above this, so they do not depend on its version."""
+_SYSTEM_LOCALE: Final = re.compile(r"([a-z]{2,3}_[A-Z]{2})(\.(utf8|UTF-8))?")
+
+
+class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A built-in collation, which has a name, or a user's, which has an id."""
+
+    name: str = ""
+    id: int = 0
+    locale: str = ""
+    """The ICU locale, or "" for the order of code points."""
+    deterministic: bool = True
+    """Whether texts are equal only if their bytes are."""
+    explicit: bool = False
+    """Whether a COLLATE clause of the expression has chosen it."""
+
+    @property
+    def oid(self) -> int:
+        return self.id or CODE_POINT_COLLATIONS.get(self.name) or _ICU_OIDS + crc32(self.name.encode()) // 2
+
+    @property
+    def ordering(self) -> tuple[str, bool] | None:
+        """What the order and the equality depend on, or None for those of code points."""
+        return (self.locale, self.deterministic) if self.locale else None
+
+    @property
+    def implicit(self) -> Collation:
+        return msgspec.structs.replace(self, explicit=False) if self.explicit else self
+
+    def sort_key(self, prepare: Callable[[str], str] | None) -> Callable[[str], bytes]:
+        """Return the key function. `prepare` first removes what the type ignores, such as padding."""
+        key = icu.collator(self.locale).key
+        whole = (lambda text: key(text) + text.encode()) if self.deterministic else key
+        return whole if prepare is None else lambda text: whole(prepare(text))
+
+
+DEFAULT: Final = Collation("default")
+INDETERMINATE: Final = Collation("indeterminate")
+"""It stands for implicit collations that conflict. That is an error only where one is needed."""
+
+
+def icu_locale(system_locale: str) -> str:
+    """Return the ICU locale for a locale of the C library such as en_US.UTF-8, or "" for C and POSIX."""
+    language = system_locale.partition(".")[0].partition("@")[0]
+    return "" if language in ("C", "POSIX") else language.replace("_", "-")
+
+
+def built_in(name: str) -> Collation | None:
+    """Return the collation of pg_catalog that has this name."""
+    if name in CODE_POINT_COLLATIONS:
+        return Collation(name)
+    locale = icu_locale(name) if _SYSTEM_LOCALE.fullmatch(name) else name.removesuffix("-x-icu")
+    if locale == name:
+        return None
+    icu.collator("und")  # A missing library is a better reason than an unknown name.
+    return Collation(name, locale=locale) if locale in icu.locales() else None
+
+
+def all_built_in() -> list[Collation]:
+    names = [f"{locale}-x-icu" for locale in sorted(icu.locales())]
+    names += [
+        locale.replace("-", "_") + suffix
+        for locale in sorted(icu.locales())
+        for suffix in ("", ".utf8", ".UTF-8")
+    ]
+    return list(filter(None, map(built_in, (*CODE_POINT_COLLATIONS, *names))))
+
+
+def derived(collations: Iterable[Collation | None]) -> Collation | None:
+    """Return the collation that results from these. An explicit one wins, and the default yields to any other."""
+    given = [one for one in collations if one is not None]
+    strongest = (
+        [one for one in given if one.explicit] or [one for one in given if one.name != DEFAULT.name] or given
+    )
+    if INDETERMINATE in strongest or len({one.ordering for one in strongest}) > 1:
+        if strongest[0].explicit:
+            raise sql_error("42P21", "collation mismatch between explicit collations")
+        return INDETERMINATE
+    return strongest[0] if strongest else None
