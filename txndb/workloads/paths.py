@@ -18,6 +18,7 @@ _LOOKUP: Final = ("seqscan", "hashjoin", "mergejoin")
 _KEYS: Final = "(VALUES ($1::int), (-100), (9000)) v (key)"
 WAYS: Final = {
     "keys": (_INDEXED, "SELECT id FROM {} WHERE id IN ($1, -100, 9000)"),
+    "ctid": (_INDEXED, "SELECT id FROM {} WHERE ctid = ('(0,' || $1::int || ')')::tid"),
     "spans": (_INDEXED, "SELECT id FROM {} WHERE a = ANY (ARRAY[$1::int, -100, 9000])"),
     "locked spans": (_INDEXED, "SELECT id FROM {} WHERE a IN ($1, -100, 9000) FOR UPDATE"),
     "union": (_INDEXED, "SELECT id FROM {} WHERE a = $1 OR b = -100"),
@@ -65,7 +66,7 @@ class Paths:
 
     def __init__(self, rng: Random) -> None:
         self.splits = rng.randrange(3)
-        self._keys = 0
+        self._keys = 1
         self._halves: list[tuple[int, int]] = []
 
     async def set_up(self, client: SqlClient) -> None:

@@ -65,6 +65,7 @@ def test_every_rule_has_golden_plans() -> None:
 def test_the_workload_of_paths_reaches_each_of_them() -> None:
     marks = {
         "keys": "t_pkey",
+        "ctid": "ctid_key",
         "spans": "a = ANY",
         "locked spans": "Lock",
         "union": "BitmapOr",

@@ -1,7 +1,7 @@
 """A condition on `ctid` becomes one on the primary key that it stands for, so that the primary index answers it.
 
 DELETE FROM t WHERE ctid = $1
-=> DELETE FROM t WHERE id = ctid_key($1)
+=> DELETE FROM t WHERE id = ctid_key($1, …)
 """
 
 from __future__ import annotations
@@ -15,9 +15,19 @@ from msgspec.structs import replace
 from txndb.sql.binder.system_columns import Ctid
 from txndb.sql.optimizer.conditions import equality
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Call, Expr, InList, MakeArray, Quantified, columns_of, conjuncts, is_volatile
+from txndb.sql.plan.expr import (
+    Call,
+    Const,
+    Expr,
+    InList,
+    MakeArray,
+    Quantified,
+    columns_of,
+    conjuncts,
+    is_volatile,
+)
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import BOOL, TID, array_of
+from txndb.sql.types.core import BOOL, INT4, OID, TID, array_of
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.tid import usual_ctid
 
@@ -79,13 +89,14 @@ def _key_column(ctid: Call, at: int, tids: Expr) -> Call:
     assert isinstance(ctid.fn, Ctid)
     table_id, type_, width = ctid.fn.table_id, ctid.args[at].type.base, len(ctid.args)
 
-    def of_one(env: EvalContext, tid: int) -> Any:
+    def of_one(env: EvalContext, tid: int, *_: int) -> Any:
         key = env.ctids.key_of(env.txn_time_us, table_id, tid)
         fits = key is not None and len(key) == width and (type_.kind == "int" or type(key[at]) is not int)
         return key[at] if key is not None and fits else None
 
-    def of_each(env: EvalContext, array: list[Any]) -> list[Any]:
+    def of_each(env: EvalContext, array: list[Any], *_: int) -> list[Any]:
         return [of_one(env, tid) for tid in elements(array) if tid is not None]
 
     result, fn = (array_of(type_), of_each) if tids.type.element else (type_, of_one)
-    return Call(result, f"ctid key {table_id} {at}", (tids,), fn, volatility="s", needs="session")
+    args = tids, Const(OID, table_id), Const(INT4, at + 1)  # Calls with equal arguments count as equal.
+    return Call(result, "ctid_key", args, fn, volatility="s", needs="session")
