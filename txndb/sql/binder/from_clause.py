@@ -174,7 +174,7 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
-        if relation.columns[-1].name == TABLEOID:  # it is a table in PostgreSQL
+        if relation.columns and relation.columns[-1].name == TABLEOID:  # it is a table in PostgreSQL
             xmin = Case(
                 XID, ((IsTest(BOOL, cols[-1], "NULL", True), xmin_of(tuple(cols))),), Const(XID, None)
             )

@@ -106,7 +106,7 @@ def with_key_options(
         found = None if name is None else find_collation(c.statement(), name)
         if found is not None and not (type_ := type_by_oid(column.type_oid)).is_collatable:
             raise sql_error("42804", f"collations are not supported by type {type_}")
-        collations.append(0 if found is None or found.id or column.hidden else found.oid)
+        collations.append(0 if found is None or found.id else found.oid)
         classes.append(PATTERN_CLASSES.get(element.opclass, 0))
         if classes[-1] and (type_ := type_by_oid(column.type_oid)).category != "S":
             raise sql_error("42804", f'operator class "{element.opclass}" does not accept data type {type_}')
