@@ -108,6 +108,8 @@ SCAN_PAGE_BYTES_MAX: Final = 1024 * 1024
 PAGE_CACHE_BYTES_MIN: Final = 32 * 1024 * 1024
 """A node's cache of scanned pages is half as large as its block cache, and at least this large."""
 GC_TTL_US: Final = 4 * 3600 * 1_000_000
+EXPORTED_SNAPSHOTS_MAX: Final = 100
+"""The most snapshots that one transaction may export. Every report of its session lists them."""
 GC_EVERY_US: Final = 60_000_000
 OUTCOME_TTL_US: Final = 600 * 1_000_000
 """How long outcome records are kept; a query about an older attempt is answered "too old" (rule M6)."""

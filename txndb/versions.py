@@ -81,3 +81,6 @@ class Since:
     TID_COLUMNS: Final = 8
     COLLATIONS: Final = 8
     """Columns, indexes and databases may have an ICU collation, and the catalog has collations of users."""
+    DISABLED_FOREIGN_KEYS: Final = 8
+    EXPORTED_SNAPSHOTS: Final = 8
+    """A session's reported activity lists the snapshots that it has exported."""

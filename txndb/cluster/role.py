@@ -35,6 +35,9 @@ class PeriodicWork(Protocol):
     async def collect_garbage(self) -> None:
         """Delete some of what dropped tables left behind."""
 
+    def shared_snapshots(self) -> list[int]:
+        """Return the timestamps of the snapshots that this node's sessions have exported or imported."""
+
 
 class NodeRole(HoldingNode, KV, Protocol):
     """A node as its components see it: a gateway, access to the key space, and the environment."""

@@ -104,6 +104,10 @@ class SqlNode:
 
         await run(self._node, write, attempts_max=1)
 
+    def shared_snapshots(self) -> list[int]:
+        """Return the timestamps of the snapshots that this node's sessions have exported or imported."""
+        return [at for one in self.services.sessions.here for at in one.shared_snapshots().values()]
+
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         return await open_session(self.services, user, database, options)

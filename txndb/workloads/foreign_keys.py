@@ -1,12 +1,14 @@
 """Foreign keys under traffic and under DDL: no child is ever seen without its parent.
 
 These two tables are added to another workload's tables. Parents are inserted and deleted, children are inserted for
-random parents, and the constraint is sometimes recreated in one transaction with another action.
+random parents, and the constraint is sometimes recreated in one transaction with another action. Some transactions
+switch the constraint off and keep it true themselves. A reader exports its snapshot, and an importer must see the same.
 """
 
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -15,6 +17,7 @@ from txndb.workloads.api import SqlClient
 
 _PARENTS: Final = 4
 _VIOLATED: Final = "23503"
+_CHECKS_PENDING: Final = "55006"
 _CHANGES: Final = (
     "INSERT INTO parents VALUES ($1) ON CONFLICT DO NOTHING",
     "INSERT INTO children VALUES ($2, $1)",
@@ -22,8 +25,23 @@ _CHANGES: Final = (
     "UPDATE children SET p = $1 WHERE k = $2 - 3",
     "DELETE FROM parents WHERE k = $1",
 )
+_UNCHECKED: Final = (
+    (
+        "INSERT INTO children VALUES ($2, $1)",
+        "INSERT INTO parents VALUES ($1) ON CONFLICT (k) DO UPDATE SET k = $1",
+    ),
+    ("DELETE FROM parents WHERE k = $1", "DELETE FROM children WHERE p = $1"),
+)
+_SWITCHES: Final = (
+    (("SET LOCAL session_replication_role = replica",), ()),
+    (("SET LOCAL session_replication_role = replica",), ()),
+    (("ALTER TABLE children DISABLE TRIGGER ALL",), ("ALTER TABLE children ENABLE TRIGGER ALL",)),
+    (("ALTER TABLE parents DISABLE TRIGGER ALL",), ("ALTER TABLE parents ENABLE TRIGGER ALL",)),
+)
+_UNCHECKED_SHARE: Final = 0.15
 _ACTIONS: Final = ("", "ON DELETE CASCADE", "ON DELETE SET NULL", "DEFERRABLE INITIALLY DEFERRED")
 _RECREATE_SHARE: Final = 0.1
+_SNAPSHOT: Final = "BEGIN READ ONLY"
 _SLOW: Final = 0.5
 _PAUSE_S: Final = 0.2
 
@@ -35,6 +53,8 @@ class ForeignKeyTables:
         self.rng = rng
         self.problems: list[str] = []
         self._children = 0
+        self._exported: tuple[str, tuple[set[int], set[int]]] | None = None
+        """The identifier of a snapshot that no client has tried to import yet, and what its exporter has read."""
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single("CREATE TABLE parents (k INT PRIMARY KEY)")
@@ -45,6 +65,8 @@ class ForeignKeyTables:
 
     async def change(self, client: SqlClient) -> None:
         """Insert a row, delete a parent, reparent a child, or recreate the constraint."""
+        if self._exported is not None and not client.locking:
+            await self._import(client)
         if self.rng.random() < _RECREATE_SHARE:
             await self._recreate(client)
             return
@@ -57,14 +79,25 @@ class ForeignKeyTables:
             await client.statement(sql, values)
             await asyncio.sleep(pause_s)  # meanwhile other clients contend for the other table
 
+        unchecked: tuple[str, ...] = ()
+        if self.rng.random() < _UNCHECKED_SHARE:
+            off, on = self.rng.choice(_SWITCHES)
+            unchecked = (*off, *self.rng.choice(_UNCHECKED), *on)
+
+        async def load() -> None:
+            for one in unchecked:
+                await client.statement(one, (parent, child)[: ("$1" in one) + ("$2" in one)])
+
         async def perform() -> None:
             try:
-                if pause_s:
+                if unchecked:
+                    await client.transaction(load)
+                elif pause_s:
                     await client.transaction(slowly)
                 else:
                     await client.single(sql, values, writes=True)
             except TxndbError as error:
-                if error.code != _VIOLATED:
+                if error.code not in (_VIOLATED, _CHECKS_PENDING):
                     raise
 
         await client.operation("kin", None, values, perform)
@@ -82,15 +115,50 @@ class ForeignKeyTables:
 
     async def compare(self, client: SqlClient) -> None:
         """Look for orphans, at one moment."""
+        exports = self.rng.random() < _SLOW and not client.locking
 
         async def read() -> tuple[set[int], set[int]]:
-            parents = (await client.statement("SELECT k FROM parents")).rows
-            children = (await client.statement("SELECT p FROM children WHERE p IS NOT NULL")).rows
-            return {k for (k,) in parents}, {p for (p,) in children}
+            seen = await _read(client)
+            if exports:
+                self._exported = (await client.statement("SELECT pg_export_snapshot()")).rows[0][0], seen
+                await asyncio.sleep(_PAUSE_S)
+            return seen
 
         async def perform() -> None:
-            parents, named = await client.transaction(read, "BEGIN READ ONLY")
+            try:
+                parents, named = await client.transaction(read, _SNAPSHOT)
+            except TxndbError as error:
+                if error.code != "0A000":  # older members cannot export
+                    raise
+                parents, named = await client.transaction(partial(_read, client), _SNAPSHOT)
             if not named <= parents:
                 self.problems.append(f"children name the parents {named}, and there are {parents}")
 
         await client.operation("kin look", None, None, perform)
+
+    async def _import(self, client: SqlClient) -> None:
+        assert self._exported is not None
+        (identifier, expected), self._exported = self._exported, None
+
+        async def read() -> tuple[set[int], set[int]]:
+            await client.statement(f"SET TRANSACTION SNAPSHOT '{identifier}'")
+            return await _read(client)
+
+        async def perform() -> None:
+            try:
+                if (seen := await client.transaction(read, _SNAPSHOT)) != expected:
+                    self.problems.append(
+                        f"snapshot {identifier} had {expected}, and its importer read {seen}"
+                    )
+            except TxndbError as error:
+                if error.code != "22023":  # the exporter has ended, or cannot be reached
+                    raise
+
+        await client.operation("kin import", None, identifier, perform)
+
+
+async def _read(client: SqlClient) -> tuple[set[int], set[int]]:
+    """Return the parents that exist, and those that children name."""
+    parents = (await client.statement("SELECT k FROM parents")).rows
+    children = (await client.statement("SELECT p FROM children WHERE p IS NOT NULL")).rows
+    return {k for (k,) in parents}, {p for (p,) in children}

@@ -76,3 +76,17 @@ def test_there_and_back(postgres_url: str, ours: str) -> None:
         "-Xc",
         """INSERT INTO people (boss) VALUES (1); INSERT INTO "Other side"."Orders" DEFAULT VALUES""",
     )
+
+
+@pytest.mark.process
+def test_parallel_jobs_dump_and_restore(ours: str, tmp_path: Path) -> None:
+    script = b"""CREATE TABLE p (id serial PRIMARY KEY); CREATE TABLE c (p int REFERENCES p); CREATE INDEX ON c (p);
+        INSERT INTO p SELECT FROM generate_series(1, 50); INSERT INTO c TABLE p"""
+    source, copy = restored(ours, "source", script), restored(ours, "copy", b"")
+    folder = str(tmp_path / "dump")
+    run("pg_dump", source, "--format=directory", "--jobs=3", "--file", folder)
+    run("pg_restore", copy, "--jobs=3", folder)
+    assert (rows(copy), definitions(copy)) == (rows(source), definitions(source))
+    run("psql", copy, "-Xqc", "TRUNCATE p, c")
+    run("pg_restore", copy, "--data-only", "--disable-triggers", "--table=c", folder)
+    assert rows(copy)["public.c"] == rows(source)["public.c"]

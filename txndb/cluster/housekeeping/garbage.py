@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -31,7 +32,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
-from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_holds
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps, read_holds
 from txndb.sql.ddl.garbage import RetiredSpan, read_retired
 from txndb.versions import Since
 
@@ -57,6 +58,8 @@ class GarbageCollector:
         self._node = node
         self._running = False
         self._holds: list[ProtectedTimestamp] | None = None
+        self._protected: int | None = 0
+        """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
@@ -72,6 +75,7 @@ class GarbageCollector:
             return
         self._running = True
         try:
+            await self._protect_snapshots()
             if not list(self._node.store.leaders()):
                 return
             self._holds = await self._read_holds()
@@ -87,6 +91,22 @@ class GarbageCollector:
                             await self._collect(replica, command)
         finally:
             self._running = False
+
+    async def _protect_snapshots(self) -> None:
+        """Protect the oldest snapshot that this node's sessions share, once it is half as old as versions are kept."""
+        node = self._node
+        old = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us // 2))
+        oldest = min((at for at in node.sql.shared_snapshots() if at < old), default=0)
+        if oldest == self._protected:
+            return
+        own = ProtectedTimestamps(node, f"snapshots of node {node.identity.node}")
+        with suppress(TxndbError, TimeoutError):  # the next round tries again
+            async with asyncio.timeout(HOLDS_S):
+                self._protected = None
+                if oldest:
+                    await own.add(ProtectedTimestamp(Timestamp(oldest), ()))
+                await own.release(0, (oldest or old) - 1)
+                self._protected = oldest
 
     async def _read_holds(self) -> list[ProtectedTimestamp] | None:
         """Read the protected timestamps, or return None if they cannot be read now."""

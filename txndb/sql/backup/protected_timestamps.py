@@ -43,7 +43,7 @@ async def read_holds(kv: KV) -> list[ProtectedTimestamp]:
 
 
 class ProtectedTimestamps:
-    """The protected timestamps of one backup location."""
+    """The protected timestamps of one backup location, or of the snapshots that one node's sessions share."""
 
     def __init__(self, kv: KV, address: str) -> None:
         self._kv = kv

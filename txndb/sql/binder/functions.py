@@ -18,10 +18,11 @@ from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.virtual import untracked
 from txndb.sql.functions.comparison import WORDS
-from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
+from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Operator
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_set
+from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
@@ -43,6 +44,7 @@ from txndb.sql.types.core import (
     TIMESTAMP,
     TIMESTAMPTZ,
     UNKNOWN,
+    XID,
     SqlType,
     array_of,
     element_of,
@@ -212,6 +214,10 @@ def make_function(
     """Bind a call of a built-in function and coerce its arguments."""
     if schema and schema[-1] != "public" and not st.has_schema(schema[-1]):
         raise sql_error("3F000", f'schema "{schema[-1]}" does not exist')
+    if name in REFUSED:
+        raise FeatureNotSupportedError(f"{name}() is not supported: {REFUSED[name]}")
+    if name == "age" and [arg.type for arg in args] == [XID]:
+        raise FeatureNotSupportedError("age(xid) is not supported: transaction ids have no order")
     found = st.virtual.find_function(name, len(args))
     if found is not None:
         if found.columns:
@@ -225,7 +231,7 @@ def make_function(
 
 
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:
-    fn = found.fn
+    fn = found.fn(tuple(arg.type for arg in args)) if isinstance(found.fn, Generic) else found.fn
 
     def with_session(context: Any, *values: Any) -> Any:
         return fn(context.session, *values)

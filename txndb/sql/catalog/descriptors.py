@@ -397,6 +397,8 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     forces_row_security: bool = False
     """Whether row-level security policies also apply to the owner."""
     recorded: Recorded = ()
+    disabled_key_ids: tuple[int, ...] = ()
+    """The foreign keys, from or to this table, that ignore changes of its rows (DISABLE TRIGGER ALL)."""
 
     @property
     def stored_width(self) -> int:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
+    CollationDesc,
     Descriptor,
     FunctionDesc,
     SchemaDesc,
@@ -21,11 +23,24 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.extensions import member_relation, names_member_type, schemas_before, type_prefix
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
 from txndb.sql.catalog.signatures import argument_oid
-from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.types.core import TYPE_EXTENSIONS, USER_TYPES, find_type, format_type, lookup_type, type_owner
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import INTERNAL, CatalogContext
+from txndb.sql.parse import ast
+from txndb.sql.parse.parser import parse_type_name
+from txndb.sql.types.collations import CODE_POINT_COLLATIONS, built_in, built_in_by_oid
+from txndb.sql.types.core import (
+    TYPE_EXTENSIONS,
+    USER_TYPES,
+    find_type,
+    format_type,
+    is_type_name,
+    lookup_type,
+    type_owner,
+)
 from txndb.sql.types.text.strings import quote_ident
 
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
+_SIGNATURE = re.compile(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
 
 INFORMATION_SCHEMA_OID = 13000
 
@@ -42,6 +57,30 @@ def split_name(text: str) -> list[str]:
         at = found.end()
         if not found[3]:
             return parts
+
+
+def _unqualified(text: str) -> str:
+    name, *more = split_name(text)
+    if more:
+        raise sql_error("42602", "invalid name syntax")
+    return name
+
+
+def split_signature(text: str) -> tuple[str, list[str]]:
+    """Split `name(type, …)` into the name and the names of the types, which may have modifiers and quotes."""
+    found = _SIGNATURE.fullmatch(text)
+    if found is None:
+        raise sql_error("22P02", f"expected a {'right' if '(' in text else 'left'} parenthesis")
+    types, depth = [""], 0
+    for piece in re.findall(r'"[^"]*"|.', found[2], re.DOTALL):
+        depth += (piece in ("(", "[")) - (piece in (")", "]"))
+        if piece == "," and not depth:
+            types.append("")
+        else:
+            types[-1] += piece
+    if found[2].strip() and not types[-1].strip():
+        raise sql_error("22P02", "expected a type name")
+    return found[1], types if found[2].strip() else []
 
 
 def by_oid(context: CatalogContext, oid: int) -> Descriptor | None:
@@ -74,9 +113,21 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return not type_prefix(context, oid)
-    parts = (stored.name,)
+    return _user_type_oid(context, (stored.name,)) == oid - oid % 2
+
+
+def _user_type_oid(context: CatalogContext, parts: Sequence[str]) -> int | None:
     found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
-    return found is not None and found.oid == oid - oid % 2
+    return None if found is None else found.oid
+
+
+def collation_name(catalog: Catalog, oid: int) -> tuple[str, str] | None:
+    """Return the schema and the name of the collation with this oid."""
+    for name in (name for name, known in CODE_POINT_COLLATIONS.items() if known == oid):
+        return "pg_catalog", name
+    if isinstance(own := catalog.by_id(oid), CollationDesc):
+        return catalog.descriptors[own.schema_id].name, own.name
+    return ("pg_catalog", built_in_by_oid()[oid].name) if oid and oid in built_in_by_oid() else None
 
 
 class CatalogNames:
@@ -86,7 +137,7 @@ class CatalogNames:
         self.context = context
 
     def oid_of(self, kind: str, name: str) -> int:
-        if name.isdigit():
+        if name.isascii() and name.isdigit():
             return int(name)
         if name == "-":
             return 0
@@ -95,14 +146,18 @@ class CatalogNames:
                 return self._relation(name)
             case "regtype":
                 return self._type(name)
+            case "regcollation":
+                return self._collation(name)
+            case "regdictionary":
+                raise sql_error("0A000", "text search dictionaries are built in, and have no names")
             case "regnamespace":
-                return self._schema(split_name(name)[-1])
+                return self._schema(_unqualified(name))
             case "regrole":
-                role = self.context.catalog.role(split_name(name)[-1])
+                role = self.context.catalog.role(_unqualified(name))
                 if role is None:
                     raise sql_error("42704", f'role "{name}" does not exist')
                 return role.id
-            case "regproc" | "regprocedure" if stored := self._functions(name):
+            case "regproc" | "regprocedure" if stored := self._functions(name, typed=kind == "regprocedure"):
                 if len(stored) > 1 and kind == "regproc":
                     raise sql_error("42725", f'more than one function named "{name}"')
                 return stored[0].id
@@ -111,34 +166,72 @@ class CatalogNames:
             return int(source.oid_of(self.context, kind, name))
         raise sql_error("42883", f'function "{name}" does not exist')
 
-    def _functions(self, text: str) -> list[FunctionDesc]:
-        """Find the user-defined functions of a name, and of the argument types in parentheses if there are any."""
+    def _functions(self, text: str, *, typed: bool) -> list[FunctionDesc]:
+        """Find the user-defined functions of a name, which with `typed` is followed by the argument types."""
         catalog, info = self.context.catalog, self.context.info
-        name, typed, rest = text.partition("(")
-        parts = split_name(name)
+        name, types = split_signature(text) if typed else (text, [])
+        parts = self._in_this_database(split_name(name))
         schemas = [s.id for one in schemas_for(info, parts) if (s := catalog.schema(one, info.database_id))]
         found = [f for schema in schemas for f in catalog.overloads(info.database_id, parts[-1], schema)]
         if not (found and typed):
             return found
-        oids = [self._type(one.strip()) for one in rest.rstrip().removesuffix(")").split(",") if one.strip()]
+        oids = list(map(self._type, types))
         return [f for f in found if [argument_oid(catalog, a) for a in f.inputs] == oids]
 
     def _type(self, text: str) -> int:
-        context, name = self.context, text.strip().removesuffix("[]")
-        array = text.rstrip().endswith("[]")
-        try:
-            built_in = lookup_type(text.lower().strip().removeprefix("pg_catalog.")).oid
-        except SqlError:
-            parts = split_name(name)
-            found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
-            if found is None and not names_member_type(context, parts):
-                raise
-            return found.oid + array if found else lookup_type(parts[-1] + "[]" * array).oid
-        extension = TYPE_EXTENSIONS.get(name.lower())
-        for schema in schemas_before(context, extension, context.info.search_path) if extension else ():
-            if stored := find_stored_type(context, (schema, name.lower())):
+        context, written = self.context, parse_type_name(text)
+        parts, array = self._in_this_database(written.parts), int(bool(written.array_dims))
+        *schemas, name = parts
+        extension = TYPE_EXTENSIONS.get(name)
+        is_built_in = is_type_name(name) and schemas in ([], ["pg_catalog"])
+        if not is_built_in:
+            if (oid := _user_type_oid(context, parts)) is not None:
+                return oid + array
+            if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, name[1:]))):
+                return oid + 1
+            if not names_member_type(context, parts):
+                raise sql_error("42704", f'type "{".".join(parts)}{"[]" * array}" does not exist')
+        for schema in (
+            schemas_before(context, extension, context.info.search_path) if extension and not schemas else ()
+        ):
+            if stored := find_stored_type(context, (schema, name)):
                 return stored.oid + array
-        return built_in
+        modifiers = [
+            one.value
+            for one in written.modifiers
+            if isinstance(one, ast.Literal) and isinstance(one.value, int)
+        ]
+        return lookup_type(name + "[]" * array, modifiers, quoted=True).oid
+
+    def _in_this_database(self, parts: Sequence[str]) -> Sequence[str]:
+        """Return a qualified name without its database. Raise 3F000 if its schema does not exist."""
+        if len(parts) > 3:
+            raise sql_error("42601", f"improper qualified name (too many dotted names): {'.'.join(parts)}")
+        if len(parts) == 3 and parts[0] != self.context.info.database:
+            raise sql_error("0A000", f"cross-database references are not implemented: {'.'.join(parts)}")
+        if len(parts) > 1 and parts[-2] not in ("pg_temp", INTERNAL):
+            self._schema(parts[-2])
+        return parts[-2:]
+
+    def _collation(self, text: str) -> int:
+        context = self.context
+        *given, name = self._in_this_database(split_name(text))
+        if given in ([], ["pg_catalog"]) and (known := built_in(name)) is not None:
+            return known.oid
+        here = context.info.database_id
+        for schema in context.catalog.schemas_named(here, given or context.info.search_path):
+            if own := context.catalog.collation(here, name, schema.id):
+                return own.id
+        raise sql_error("42704", f'collation "{name}" for encoding "UTF8" does not exist')
+
+    def _collation_name(self, oid: int) -> str | None:
+        names = collation_name(self.context.catalog, oid)
+        if names is None or (self.context.catalog.by_id(oid) and not by_oid(self.context, oid)):
+            return None
+        with suppress(SqlError):
+            if self._collation(quote_ident(names[1])) == oid:
+                return quote_ident(names[1])
+        return ".".join(map(quote_ident, names))
 
     def fields(self, oid: int) -> Fields:
         """The names and types of a composite type's attributes."""
@@ -175,8 +268,9 @@ class CatalogNames:
 
     def _relation(self, text: str) -> int:
         context = self.context
-        parts = split_name(text)
-        schemas = (parts[-2],) if len(parts) > 1 else ("pg_catalog", *context.info.search_path)
+        parts = self._in_this_database(split_name(text))
+        given = [context.info.temporary if one == "pg_temp" else one for one in parts[:-1]]
+        schemas = given or ("pg_catalog", *context.info.search_path)
         for schema in schemas:
             virtual = context.virtual.find(schema, parts[-1])
             if virtual is not None:
@@ -201,11 +295,13 @@ class CatalogNames:
 
     def _name_of(self, kind: str, oid: int) -> str | None:
         source = self.context.virtual.names
-        if source is not None and kind in ("regclass", "regproc", "regprocedure"):
+        if source is not None and kind in ("regclass", "regproc", "regprocedure", "regoper", "regoperator"):
             return source.name_of(self.context, kind, oid)
         match kind:
             case "regclass":
                 return self._relation_name(oid)
+            case "regcollation":
+                return self._collation_name(oid)
             case "regtype":
                 if oid >= USER_TYPES:
                     return stored_type_name(self.context, oid)

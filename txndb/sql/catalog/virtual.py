@@ -121,6 +121,10 @@ class RunningTransaction(Protocol):
     locks: EndsWithTransaction | None
     uses_sequences: bool
     table_events: list[Any]
+    explicit: bool
+    reads_committed: bool
+
+    def export_snapshot(self, process_id: int) -> str: ...
 
 
 _SET_BY_SESSION: Final[Any] = None
@@ -152,6 +156,8 @@ class SessionInfo(msgspec.Struct):
     """Lists the prepared statements: name, text, time, parameter types, and whether PREPARE created it."""
     cursors: Callable[[], Iterable[tuple[str, str, bool, bool, bool, int]]] = tuple
     """Lists the cursors and portals, as pg_cursors shows them."""
+    query: Callable[[], str] = str
+    """Returns the text that the client sent last."""
     running: RunningTransaction | None = None
     sessions: ClusterSessions = _SET_BY_SESSION
     survey: ClusterActivity = msgspec.field(default_factory=ClusterActivity)

@@ -124,8 +124,12 @@ async def set_transaction(
             if (value := getattr(node.modes, mode)) is not None:
                 session.context.settings.set_for(f"default_transaction_{mode}", str(value), local=False)
         session.transactions.settings_changed()
+    elif block is None and node.snapshot is not None:
+        raise sql_error("25P01", "SET TRANSACTION SNAPSHOT can only be used in transaction blocks")
     elif block is None:
         session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")
+    elif node.snapshot is not None:
+        await modes.import_snapshot(session.transactions, block, node.snapshot)
     else:
         await modes.set_modes(session.transactions, block, node.modes, params)
     return Result("SET")

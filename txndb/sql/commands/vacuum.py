@@ -92,10 +92,12 @@ def _targets(
 def _named_table(session: Session, catalog: Catalog, name: ast.Name, verb: str) -> TableDesc | None:
     """Return the named table. Another kind of relation is skipped with a warning, and a system catalog silently."""
     info = session.context.info
+    if session.services.virtual.find(name.schema or "pg_catalog", name.name) and (
+        name.schema or not catalog.relation(*place_of(catalog, info, name))
+    ):
+        return None
     place = place_of(catalog, info, name)
     found = catalog.relation(*place) or catalog.index(*place)
-    if found is None and session.services.virtual.find(name.schema or "pg_catalog", name.name):
-        return None
     if found is None or isinstance(found, TableDesc):
         return find_table(catalog, info, name)
     message = f'skipping "{name.name}" --- cannot {verb} non-tables or special system tables'

@@ -15,7 +15,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.index_columns import expression_name
 from txndb.sql.ddl.lookup import column_of, maybe_table
-from txndb.sql.ddl.options import with_parameters
+from txndb.sql.ddl.options import check_tablespace, with_parameters
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion
 from txndb.sql.ddl.recursion.indexes import attach_index
@@ -33,6 +33,9 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     if node.kind == "INDEX" and isinstance(node.actions[0], ast.Attach):
         attach_index(c, node.table, node.actions[0])
         return "ALTER INDEX"
+    for action in node.actions:
+        if isinstance(action, ast.SetOptions):
+            check_tablespace(action.tablespace)
     if isinstance(node.actions[0], ast.RenameTable | ast.SetOptions) and _alter_index(c, node):
         return f"ALTER {node.kind}"
     table = maybe_table(c.catalog, c.info, replace(node.table, pos=0))

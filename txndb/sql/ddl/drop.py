@@ -24,10 +24,10 @@ from txndb.sql.parse import ast
 from txndb.versions import Since
 
 
-def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
+async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
     found = c.catalog.database(name.name)
     if found is None:
-        c.missing("3D000", f'database "{name.name}"', if_exists)
+        c.missing("3D000", f'database "{name.name}"', node.if_exists)
         return
     if recorded(found).get("datistemplate"):
         raise sql_error("42809", "cannot drop a template database")
@@ -35,6 +35,8 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
         raise sql_error("55006", "cannot drop the currently open database")
     if found.name in ("defaultdb", "postgres"):
         raise sql_error("55006", f'database "{found.name}" cannot be dropped')
+    if node.force:
+        await _terminate_sessions(c, found.id)
     contents = c.catalog.dependents(found.id)
     for one in contents:
         if isinstance(one, TableDesc):
@@ -44,13 +46,22 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
     c.apply([], [found.id, *(one.id for one in contents)])
 
 
+async def _terminate_sessions(c: DdlContext, database_id: int) -> None:
+    """End all sessions of a database, or none if the user may not end one of them."""
+    sessions = [one for one in (await c.info.sessions.survey()).sessions if one.database_id == database_id]
+    for one in sessions:
+        c.acl_checker.must_be_able_to_signal(one.role_id)
+    for one in sessions:
+        await c.info.sessions.signal(one.process_id, terminate=True)
+
+
 async def drop(c: DdlContext, node: ast.Drop) -> str:
     """Run DROP for any kind of object that is named without arguments."""
     addresses = []
     for name in node.names:
         must_own(c, node.kind, name, or_its_schema=True)
         if node.kind == "DATABASE":
-            _drop_database(c, name, node.if_exists)
+            await _drop_database(c, name, node)
         elif (address := _address(c, node, name)) is not None:
             addresses.append(address)
     await drop_objects(c, addresses, cascade=node.cascade)

@@ -15,11 +15,13 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_when
 from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.optimizer.routine_bodies import bind_when
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import TRIGGER
+from txndb.versions import Since
 
 Owner = TypeVar("Owner", bound=TableDesc | ViewDesc)
 
@@ -180,7 +182,21 @@ async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
 
 
 async def enable_trigger(c: DdlContext, table: TableDesc, action: EnableTrigger) -> TableDesc:
-    """Run ENABLE or DISABLE TRIGGER. Foreign keys are not triggers here, so ALL leaves them in force."""
+    """Run ENABLE or DISABLE TRIGGER. ALL includes the foreign keys from and to the table that exist now."""
+    if action.foreign_keys:
+        table = _switch_foreign_keys(c, table, enabled=action.state != "D")
     for trigger in table.triggers if action.name is None else (_trigger(table, action.name),):
         table = with_trigger(table, replace(trigger, state=action.state))
     return table
+
+
+def _switch_foreign_keys(c: DdlContext, table: TableDesc, *, enabled: bool) -> TableDesc:
+    keys = [*table.foreign_keys, *(key for _, key in foreign_keys_to_ancestors(c, table))]
+    if keys:
+        c.acl_checker.must_be_superuser(f'enable or disable the foreign keys of "{table.name}"')
+    if enabled or not keys:
+        return replace(table, disabled_key_ids=())
+    if c.kv.version_in_use < Since.DISABLED_FOREIGN_KEYS:
+        c.warn("foreign keys stay in force until all members of the cluster run this release")
+        return table
+    return replace(table, disabled_key_ids=tuple(sorted({key.id for key in keys})))

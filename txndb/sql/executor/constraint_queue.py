@@ -36,7 +36,7 @@ async def run_after_checks(x: ExecContext) -> None:
         return
     done = 0
     while done < len(queue):  # actions append to the queue
-        await _follow(queue[done], x)
+        await _follow(queue[done], x, queue[done].table.disabled_key_ids)
         done += 1
     x.changed = None
     after, x.work.triggers = x.work.triggers, None
@@ -45,7 +45,8 @@ async def run_after_checks(x: ExecContext) -> None:
         await routines_of(x.env).entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
 
 
-async def _follow(changed: RowChanges, x: ExecContext) -> None:
+async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]) -> None:
+    """`disabled` has the foreign keys that are switched off in the table where the rows are stored."""
     table, old, new, below = changed
     codec = table_codec(x.catalog, table)
     if new and not table.strategy:
@@ -58,7 +59,10 @@ async def _follow(changed: RowChanges, x: ExecContext) -> None:
         and (not new or _is_assigned(keyed_columns(table), old, new))
     ):
         for reference in references_to(x.catalog, table):
-            await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
+            if x.env.is_replica or reference.desc.id in disabled:
+                await reference.lock_removed_keys(old, new, x)
+            else:
+                await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
     if (
         old
         and table.ancestor_is_referenced
@@ -67,8 +71,10 @@ async def _follow(changed: RowChanges, x: ExecContext) -> None:
     ):
         (parent,) = parents_of(x.catalog, table)
         reshape = reshaper(table, parent)
-        await _follow(RowChanges(parent, list(map(reshape, old)), list(map(reshape, new)), below), x)
-    if new and table.foreign_keys and not table.strategy:
+        await _follow(
+            RowChanges(parent, list(map(reshape, old)), list(map(reshape, new)), below), x, disabled
+        )
+    if new and table.foreign_keys and not table.strategy and not x.env.is_replica:
         await _check_own(codec, old, new, x)
 
 
@@ -82,7 +88,9 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
     at_once = []
     table = codec.table
     for desc in sorted(table.foreign_keys, key=lambda desc: desc.id):
-        if old and not _is_assigned(tested_columns(table, desc), old, new):
+        if desc.id in table.disabled_key_ids or (
+            old and not _is_assigned(tested_columns(table, desc), old, new)
+        ):
             continue
         reference = reference_of(x.catalog, table, desc)
         if x.deferred.is_deferred(reference.desc.id, reference.desc.deferral):

@@ -9,6 +9,7 @@ columns or in the whole table. The searched span stays locked.
 Invariants:
 1. Values are compared as keys: both sides are encoded as the parent's index encodes them.
 2. An action writes through `RowWriter`, so its writes get their own checks and actions.
+3. A transaction that has switched the foreign key off still locks the ties, because the reads of others rely on that.
 """
 
 from __future__ import annotations
@@ -194,8 +195,8 @@ class Reference:
 
     # --- the parent's side
 
-    async def parents_changed(self, old: Rows, new: Rows, x: ExecContext) -> None:
-        """Apply the foreign key's action to parent rows that were deleted, or updated to `new`."""
+    async def lock_removed_keys(self, old: Rows, new: Rows, x: ExecContext) -> tuple[Gone, dict[bytes, Row]]:
+        """Lock the ties of the keys that parent rows have lost. Return these keys, and the updated row of each."""
         gone: Gone = {}
         successor: dict[bytes, Row] = {}
         columns = self.key.columns
@@ -209,13 +210,18 @@ class Reference:
                         continue
                     successor[key] = new[i]
                 gone[key] = old[i]
-        if not gone:
-            return
-        ties = [tie_of(key) for key in gone]
-        await txn_of(x).lock(ties)
+        if ties := [tie_of(key) for key in gone]:
+            await txn_of(x).lock(ties)
         # The next transaction to lock a deleted tie reads no earlier, even with wrong clocks (T5).
         for tie in ties:
             txn_of(x).delete(tie)
+        return gone, successor
+
+    async def parents_changed(self, old: Rows, new: Rows, x: ExecContext) -> None:
+        """Apply the foreign key's action to parent rows that were deleted, or updated to `new`."""
+        gone, successor = await self.lock_removed_keys(old, new, x)
+        if not gone:
+            return
         action = self.desc.on_update if new else self.desc.on_delete
         if action == "a" and x.deferred.is_deferred(self.desc.id, self.desc.deferral):
             x.deferred.waiting.append(

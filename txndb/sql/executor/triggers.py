@@ -75,7 +75,7 @@ class Triggers:
         if x.work.triggers is None:
             x.work.triggers = AfterTriggers()
         self._after: AfterTriggers = x.work.triggers
-        states = ("A", "R" if table.triggers and self._routines.is_replica() else "O")
+        states = ("A", "R" if x.env.is_replica else "O")
         self._all = [
             t
             for t in table.triggers

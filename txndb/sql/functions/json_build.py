@@ -49,7 +49,7 @@ def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
     if sql_type.kind == "record":
         return lambda value: write_row(value, ctx, ",")
     element = element_of(sql_type)
-    if element is not None and not sql_type.is_vector:
+    if element is not None:
         return _array_writer(writer(element, ctx))
     if oid in (DATE.oid, TIMESTAMP.oid, TIMESTAMPTZ.oid) and ctx.styles.date != "ISO":
         ctx = EvalContext(zone=ctx.zone)

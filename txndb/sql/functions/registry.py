@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final, Literal, TypeVar
 
 from txndb.sql.functions import (
+    acl,
     aggregates,
     arithmetic,
     arrays,
@@ -34,6 +35,7 @@ from txndb.sql.types.core import type_extension
 B = TypeVar("B", bound=Builtin)
 
 _DECLARED: Final[tuple[Builtin, ...]] = (
+    *acl.BUILTINS,
     *aggregates.BUILTINS,
     *arithmetic.BUILTINS,
     *arrays.BUILTINS,

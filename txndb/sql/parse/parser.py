@@ -12,8 +12,9 @@ Invariants
 from __future__ import annotations
 
 import re
-from functools import cache
-from typing import Final
+from functools import cache, lru_cache
+from itertools import accumulate
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -90,6 +91,21 @@ def parse_one(sql: str) -> ast.Statement:
             raise sql_error("42601", "cannot insert multiple commands into a prepared statement")
         raise sql_error("42601", "syntax error at end of input", position=len(sql) + 1)
     return statements[0]
+
+
+@lru_cache(maxsize=1024)
+def parse_type_name(text: str) -> ast.TypeName:
+    """Parse the name of a type, as regtype takes it."""
+    depth = accumulate((token.kind == "LPAR") - (token.kind == "RPAR") for token in tokenize(text))
+    try:
+        if min(depth) >= 0:
+            found: Any = parse_one(f"SELECT CAST(NULL AS {text}\n)")
+            return cast(ast.TypeName, found.body.targets[0].expr.type)
+    except SqlError as error:
+        if error.code != "42601":
+            error.position = 0
+            raise
+    raise sql_error("42601", f'invalid type name "{text}"')
 
 
 def _statement(sql: str, tokens: list[Token]) -> ast.Statement:

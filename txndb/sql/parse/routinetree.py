@@ -124,6 +124,8 @@ class EnableTrigger(ast.AlterAction, frozen=True, eq=False):
 
     name: str | None
     state: str
+    foreign_keys: bool = False
+    """Whether foreign keys are switched too, as by ALL."""
 
 
 class CreateComposite(ast.Statement, frozen=True, eq=False):

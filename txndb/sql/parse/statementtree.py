@@ -177,6 +177,7 @@ class Drop(Statement, frozen=True, eq=False):
     if_exists: bool = False
     cascade: bool = False
     concurrently: bool = False
+    force: bool = False
 
 
 class CreateDomain(Statement, frozen=True, eq=False):
@@ -283,11 +284,12 @@ class DropExpression(AlterAction, frozen=True, eq=False):
 
 
 class SetOptions(AlterAction, frozen=True, eq=False):
-    """SET (…) or RESET (…) of a relation, or of one of its columns."""
+    """SET (…) or RESET (…) of a relation, or of a column. SET TABLESPACE and SET WITHOUT OIDS have no options."""
 
     column: str | None
     options: tuple[tuple[str, str], ...]
     reset: bool = False
+    tablespace: str | None = None
 
 
 class SetColumnProperty(AlterAction, frozen=True, eq=False):
@@ -415,6 +417,8 @@ class SetTransaction(Statement, frozen=True, eq=False):
 
     modes: TransactionModes
     session: bool = False
+    snapshot: str | None = None
+    """The identifier in SET TRANSACTION SNAPSHOT."""
 
 
 # --- session and utility ---------------------------------------------------------------------------------------

@@ -220,10 +220,6 @@ class Routines:
 
     # --- triggers
 
-    def is_replica(self) -> bool:
-        """Whether only the triggers for replicas fire."""
-        return self._context.settings.get("session_replication_role") == "replica"
-
     def fire(self, firing: TriggerEvent) -> Any:
         """Call a trigger's function; the row that it returns."""
         trigger, table = firing.trigger, firing.table

@@ -27,6 +27,7 @@ class BackendStatus:
         self._opened_us = self._context.services.wall_us()
         self.query = ""
         """The text of the latest query."""
+        self._context.info.query = lambda: self.query
         self.on_end: Callable[[], None] | None = None
         """Called to notify the connection that another session has terminated this one."""
 
@@ -66,6 +67,7 @@ class BackendStatus:
             wants=self._context.locks.wanted,
             progress=info.progress,
             copying=info.copying,
+            snapshots=self.shared_snapshots(),
         )
         if block is not None and (txn := block.txn) is not None:
             made.transaction_us, made.attempt, made.age = physical_us(txn.start), txn.attempt, txn.age[0]
@@ -74,6 +76,11 @@ class BackendStatus:
         elif block is not None:
             made.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
         return made
+
+    def shared_snapshots(self) -> dict[str, int]:
+        """Return the snapshots that the open transaction has exported or imported."""
+        block = self._transactions.current
+        return {} if block is None or block.dead else block.shared_snapshots or {}
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return the lock request that the session is waiting on under READ COMMITTED, if any."""

@@ -20,6 +20,7 @@ from txndb.errors import (
     sql_error,
 )
 from txndb.ids import Timestamp
+from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
@@ -90,6 +91,7 @@ class Block:
         "savepoints",
         "seen_s",
         "services",
+        "shared_snapshots",
         "snapshot",
         "start_settings",
         "table_events",
@@ -139,6 +141,8 @@ class Block:
         self.start_settings = dict(settings) if settings is not None else {}
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
+        self.shared_snapshots: dict[str, int] | None = None
+        """The timestamps of the snapshots that it has exported, by their identifiers. An imported one is under ""."""
         self.pending_notifies: PendingNotifies | None = None
         """Pending LISTEN, UNLISTEN and NOTIFY actions."""
         self.locks: EndsWithTransaction | None = None
@@ -213,6 +217,20 @@ class Block:
         if self.txn is None or self.writes_refused:
             raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
         return self.txn
+
+    def export_snapshot(self, process_id: int) -> str:
+        """Return the identifier of a snapshot that other transactions may import while this one is open."""
+        kv = self.services.kv
+        if kv.version_in_use < Since.EXPORTED_SNAPSHOTS:
+            raise sql_error("0A000", "snapshots cannot be exported before all members run this release")
+        if self.savepoints:
+            raise sql_error("25001", "cannot export a snapshot from a subtransaction")
+        shared = self.shared_snapshots = self.shared_snapshots or {}
+        if len(shared) >= EXPORTED_SNAPSHOTS_MAX:
+            raise sql_error("54000", f"a transaction may export at most {EXPORTED_SNAPSHOTS_MAX} snapshots")
+        at = (self.snapshot or kv.snapshot()).fix()
+        shared[identifier := f"{process_id:08X}-{at:016X}-1"] = at
+        return identifier
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""

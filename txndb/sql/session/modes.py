@@ -12,8 +12,9 @@ from collections.abc import Sequence
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.ids import Timestamp
 from txndb.sql.parse import ast
-from txndb.sql.session.block import Block
+from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
 from txndb.sql.session.transactions import Transactions
@@ -74,7 +75,31 @@ async def set_modes(
         return
     read_only = block.read_only if modes.read_only is None else modes.read_only
     modes = msgspec.structs.replace(modes, isolation=block.isolation, read_only=read_only)
-    made = _new_block(transactions, modes, params)
+    await _replace_block(transactions, block, _new_block(transactions, modes, params))
+
+
+async def import_snapshot(transactions: Transactions, block: Block, identifier: str) -> None:
+    """Run SET TRANSACTION SNAPSHOT. The transaction becomes a historical one, and so read-only."""
+    if block.started or block.savepoints:
+        raise sql_error("25001", "SET TRANSACTION SNAPSHOT must be called before any query")
+    if block.isolation in WEAK_LEVELS:
+        message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
+        raise sql_error("0A000", message)
+    info = transactions.context.info
+    sessions = (await info.sessions.survey()).sessions
+    exporter = next((one for one in sessions if identifier and identifier in one.snapshots), None)
+    if exporter is None:
+        hint = "The transaction that has exported a snapshot must still be open."
+        raise sql_error("22023", f'invalid snapshot identifier: "{identifier}"', hint=hint)
+    if exporter.database_id != info.database_id:
+        raise sql_error("0A000", "cannot import a snapshot from a different database")
+    at = Timestamp(exporter.snapshots[identifier])
+    made = transactions.new_block(explicit=True, read_only=True, at=at, isolation=block.isolation)
+    made.shared_snapshots = {"": at}
+    await _replace_block(transactions, block, made)
+
+
+async def _replace_block(transactions: Transactions, block: Block, made: Block) -> None:
     made.explicit = block.explicit
     made.start_settings = block.start_settings
     made.seen_s = block.seen_s

@@ -11,7 +11,6 @@ from typing import Any, Final, Protocol
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
-from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
 from txndb.sql.catalog.virtual import CatalogContext, ClusterSessions
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT4, INT8, array_of
@@ -32,6 +31,9 @@ class RegisteredSession(Protocol):
 
     def state(self) -> SessionState:
         """Report the session's current activity."""
+
+    def shared_snapshots(self) -> dict[str, int]:
+        """Return the session's `SessionState.snapshots`."""
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
@@ -129,10 +131,7 @@ async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     survey = await context.info.sessions.survey()
     owners = [one.role_id for one in survey.sessions if one.process_id == process_id]
     for role_id in owners:
-        if may.of(role_id).superuser:
-            may.must_be_superuser("signal a superuser's session")
-        if not (may.acts_for(role_id) or may.acts_for(SIGNAL_BACKEND_ID)):
-            raise sql_error("42501", "must be a member of the session's role, or of pg_signal_backend")
+        may.must_be_able_to_signal(role_id)
     return bool(owners)
 
 

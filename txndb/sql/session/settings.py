@@ -89,7 +89,13 @@ _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),
 }
 """The checks that a parameter's type does not express. Each returns the value to store, or None if it is invalid."""
-_UNSUPPORTED: Final = (("intervalstyle", "sql_standard"), ("standard_conforming_strings", "off"))
+_UNSUPPORTED: Final = (
+    ("intervalstyle", "sql_standard"),
+    ("standard_conforming_strings", "off"),
+    ("array_nulls", "off"),
+    ("default_with_oids", "on"),
+    ("transform_null_equals", "on"),
+)
 _REPORTED: Final = [one.name for one in SETTINGS.values() if "reported" in one.context]
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"

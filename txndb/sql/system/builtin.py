@@ -37,6 +37,9 @@ from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
+    ANY,
+    ANYARRAY,
+    ANYENUM,
     BYTEA,
     CHAR_INTERNAL,
     CSTRING,
@@ -44,6 +47,7 @@ from txndb.sql.types.core import (
     INT4,
     MULTIRANGES,
     NAME,
+    OID,
     RANGE_ELEMENTS,
     RECORD,
     REG_OIDS,
@@ -203,12 +207,29 @@ def _registered_functions() -> Iterator[Function]:
 def _type_functions() -> Iterator[Function]:
     """Yield the types' input, output, receive and send functions, once per name."""
     internal, cstring = INTERNAL_TYPE.oid, CSTRING.oid
-    for own in (one.oid for one in all_types()):
-        args = (cstring, own, internal, own, CSTRING.array, INT4.oid, internal)
+    for type_ in all_types():
+        own, names = type_.oid, type_facts(type_.oid).functions
+        own = ANYARRAY.oid if names[0] == "array_in" else own
+        is_generic = names[0] in ("array_in", "record_in", "range_in", "multirange_in")
+        details = (OID.oid, INT4.oid) if is_generic or names[4] else ()
+        args = (
+            (cstring, *details),
+            (own,),
+            (internal, *details),
+            (own,),
+            (CSTRING.array,),
+            (INT4.oid,),
+            (internal,),
+        )
         results = (own, cstring, own, BYTEA.oid, INT4.oid, cstring, internal)
-        for name, given, result in zip(type_facts(own).functions, args, results, strict=True):
+        for name, given, result in zip(names, args, results, strict=True):
             if name:
-                yield Function(0, name, (given,), result, extension=type_extension(own))
+                yield Function(0, name, given, result, extension=type_extension(type_.oid))
+    for name, source in (("in", cstring), ("recv", internal)):
+        yield Function(0, f"domain_{name}", (source, OID.oid, INT4.oid), ANY.oid)
+        yield Function(0, f"enum_{name}", (source, OID.oid), ANYENUM.oid)
+    yield Function(0, "enum_out", (ANYENUM.oid,), cstring)
+    yield Function(0, "enum_send", (ANYENUM.oid,), BYTEA.oid)
 
 
 @lru_cache(maxsize=1)

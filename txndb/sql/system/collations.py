@@ -1,41 +1,31 @@
-"""pg_collation, and the names of collations."""
+"""pg_collation, and the functions about collations."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cache
 
-from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, CollationDesc
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, DatabaseDesc
+from txndb.sql.catalog.names import CatalogNames, collation_name
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction, Types, with_types
+from txndb.sql.system.lookup import rows_by
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types import icu
-from txndb.sql.types.collations import CODE_POINT_COLLATIONS, DEFAULT, Collation, all_built_in
-
-
-@cache
-def _built_in() -> dict[int, Collation]:
-    return {one.oid: one for one in all_built_in()}
-
-
-def collation_name(catalog: Catalog, oid: int) -> tuple[str, str] | None:
-    """Return the schema and the name of the collation with this oid."""
-    for name in (name for name, known in CODE_POINT_COLLATIONS.items() if known == oid):
-        return "pg_catalog", name
-    if isinstance(own := catalog.by_id(oid), CollationDesc):
-        return catalog.descriptors[own.schema_id].name, own.name
-    return ("pg_catalog", _built_in()[oid].name) if oid and oid in _built_in() else None
+from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
+from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
 
 
 def all_collations(view: View) -> Iterator[tuple[str, str]]:
     """Yield the schema and the name of each collation."""
-    yield from (("pg_catalog", one.name) for one in _built_in().values())
+    yield from (("pg_catalog", one.name) for one in built_in_by_oid().values())
     yield from filter(
         None, (collation_name(view.catalog, one.id) for one in view.catalog.collations(view.info.database_id))
     )
 
 
 def pg_collation(view: View) -> Iterator[Row]:
-    for one in _built_in().values():
+    for one in built_in_by_oid().values():
         yield _row(one) | {"collname": one.name, "collnamespace": PG_CATALOG_OID, "collowner": ROOT_ROLE_ID}
     for own in view.catalog.collations(view.info.database_id):
         row = _row(own.collation) | {"collversion": icu.collator(own.locale).version if own.locale else None}
@@ -56,3 +46,33 @@ def _row(one: Collation) -> dict[str, object]:
         "collctype": system_locale,
         "colliculocale": one.locale or None,
     }
+
+
+def _collation_for(types: Types, context: CatalogContext, _value: object) -> str | None:
+    (type_,) = types
+    if type_.collation == INDETERMINATE or type_ == UNKNOWN:
+        return None
+    if not type_.is_collatable and type_.oid != UNKNOWN.oid:
+        raise sql_error("42804", f"collations are not supported by type {type_}")
+    usual = Collation("C") if NAME.oid in (type_.oid, type_.element) else DEFAULT
+    return CatalogNames(context).name_of("regcollation", (type_.collation or usual).oid)
+
+
+def _actual_version(context: CatalogContext, oid: int) -> str | None:
+    row = rows_by(context, "pg_collation").get(oid)
+    if row is None:
+        raise sql_error("42704", f"collation with OID {oid} does not exist")
+    return icu.collator(row["colliculocale"]).version if row["colliculocale"] else None
+
+
+def _database_version(context: CatalogContext, oid: int) -> str | None:
+    found = context.catalog.by_id(oid)
+    if not isinstance(found, DatabaseDesc):
+        raise sql_error("42704", f"database with OID {oid} does not exist")
+    return icu.collator(found.collation.locale).version if found.collation else None
+
+
+def collation_functions() -> Iterator[CatalogFunction]:
+    yield CatalogFunction("pg_collation_for", (ANY,), TEXT, with_types(_collation_for), strict=False)
+    yield CatalogFunction("pg_collation_actual_version", (OID,), TEXT, _actual_version)
+    yield CatalogFunction("pg_database_collation_actual_version", (OID,), TEXT, _database_version)

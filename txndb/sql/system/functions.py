@@ -18,16 +18,18 @@ from txndb.sql.catalog.acl.lists import item_text
 from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
+from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.readset import relations_of
-from txndb.sql.catalog.virtual import CatalogContext, session_of
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.extensions import available_extensions
+from txndb.sql.system.lookup import is_visible
 from txndb.sql.system.objects import (
     BOUND_OF,
+    DEFAULT_TABLESPACE,
     SCHEMA_OIDS,
-    UTF8,
     check_definition,
     check_oid,
     constraint_definition,
@@ -39,7 +41,6 @@ from txndb.sql.system.objects import (
 )
 from txndb.sql.system.partitions import bound_definition
 from txndb.sql.system.triggers import trigger_definition
-from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ACLITEM,
     ANY,
@@ -52,9 +53,13 @@ from txndb.sql.types.core import (
     INT8,
     NAME,
     OID,
+    OIDVECTOR,
     RECORD,
     REGCLASS,
+    REGCOLLATION,
     REGNAMESPACE,
+    REGOPER,
+    REGOPERATOR,
     REGPROC,
     REGPROCEDURE,
     REGROLE,
@@ -66,6 +71,7 @@ from txndb.sql.types.core import (
     array_of,
     format_type,
 )
+from txndb.sql.types.encodings import ENCODINGS, find_encoding
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.text.strings import quote_ident
@@ -136,14 +142,16 @@ def relation_name(context: CatalogContext, oid: int) -> str | None:
 # --- definitions
 
 
-def _view_definition(context: CatalogContext, view: int | str, pretty: bool = False) -> str | None:
+def _view_definition(context: CatalogContext, view: int | str, form: int | str = False) -> str | None:
+    """`form` says whether to be pretty, or is the width of pretty lines."""
+    pretty = boolean(form) if isinstance(form, str) else form is not False
     found = by_oid(context, CatalogNames(context).oid_of("regclass", str(view)))
     if not isinstance(found, TableDesc | ViewDesc) or not found.query:
         return None
     return f" {view_sql(context, found, bool(pretty))};"
 
 
-def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc] | None:
+def find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc] | None:
     found = _relation(context, oid)
     schema = context.catalog.schema(found[0], context.info.database_id) if found is not None else None
     if found is None or schema is None:
@@ -152,7 +160,7 @@ def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc
 
 
 def _index_definition(context: CatalogContext, oid: int, column: int = 0, pretty: bool = False) -> str | None:
-    if (found := _find_index(context, oid)) is None:
+    if (found := find_index(context, oid)) is None:
         return None
     table, index = found
     if column == 0:
@@ -376,9 +384,17 @@ def _constant(value: Any) -> Callable[..., Any]:
 Rows = Iterator[CatalogFunction]
 
 
-_ALWAYS_VISIBLE: Final = words(
-    "operator opclass opfamily collation conversion statistics_obj ts_config ts_dict ts_parser ts_template"
-)
+_VISIBLE_KINDS: Final = {
+    **{"operator": "opr", "opclass": "opc", "opfamily": "opf", "collation": "coll", "conversion": "con"},
+    **{
+        "statistics_obj": "stx",
+        "ts_config": "cfg",
+        "ts_dict": "dict",
+        "ts_parser": "prs",
+        "ts_template": "tmpl",
+    },
+}
+"""The kinds of objects in the names of pg_*_is_visible, with the prefix of the columns of their catalogs."""
 
 
 def _described() -> Rows:
@@ -390,7 +406,7 @@ def _described() -> Rows:
     yield f("pg_get_indexdef", (OID, INT4, BOOL), TEXT, _index_definition)
     yield f("pg_get_constraintdef", (OID, BOOL), TEXT, _constraint, optional=1)
     yield f("pg_get_serial_sequence", (TEXT, TEXT), TEXT, _serial_sequence)
-    yield f("pg_get_viewdef", (ANY, BOOL), TEXT, _view_definition, optional=1)
+    yield f("pg_get_viewdef", (ANY, ANY), TEXT, _view_definition, optional=1)
     yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition, optional=1)
     yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _constant(None), optional=1)
     for name in ("pg_get_function_sqlbody", "pg_get_functiondef"):
@@ -399,8 +415,14 @@ def _described() -> Rows:
     yield f("pg_table_is_visible", (OID,), BOOL, table_is_visible)
     yield f("pg_type_is_visible", (OID,), BOOL, type_is_visible)
     yield f("acldefault", (CHAR_INTERNAL, OID), array_of(ACLITEM), _default_acl)
-    for kind in sorted(_ALWAYS_VISIBLE):
-        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, _constant(True))
+    yield f("oidvectortypes", (OIDVECTOR,), TEXT, _type_list)
+    for kind, prefix in _VISIBLE_KINDS.items():
+        relation = f"pg_{kind}".replace("statistics_obj", "statistic_ext")
+        yield f(f"pg_{kind}_is_visible", (OID,), BOOL, partial(is_visible, relation, prefix))
+
+
+def _type_list(context: CatalogContext, oids: list[int]) -> str:
+    return ", ".join(str(_format_type(context, oid, None)) for oid in oids)
 
 
 def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -> str | None:
@@ -414,19 +436,6 @@ def _publishable(context: CatalogContext, oid: int) -> bool | None:
     if _relation(context, oid) is None:
         return None
     return isinstance(by_oid(context, oid), TableDesc)
-
-
-def _transaction_number(env: EvalContext) -> int:
-    """Number the transaction by its start in microseconds, so that later ones are larger. This is not an xid."""
-    number = session_of(env).info.numbered = env.now_us() + _EPOCH_2000_US
-    return number
-
-
-def _assigned_number(env: EvalContext) -> int | None:
-    """Return the transaction's number if it has written, or has already been asked for its number."""
-    info, number = session_of(env).info, env.now_us() + _EPOCH_2000_US
-    txn = info.running and info.running.txn
-    return number if info.numbered == number or (txn and txn.writes) else None
 
 
 def _endpoint(side: str, part: int, context: CatalogContext) -> str | int | None:
@@ -450,18 +459,13 @@ def _of_session() -> Rows:
     yield f("pg_backend_pid", (), INT4, lambda context: context.info.backend_pid, reads_catalog=False)
     yield f("current_setting", (TEXT, BOOL), TEXT, _setting, optional=1, reads_catalog=False)
     yield f("set_config", (TEXT, TEXT, BOOL), TEXT, _set_config, strict=False, volatility="v")
-    for name in ("txid_current", "pg_current_xact_id"):
-        yield f(
-            name, (), INT8, _transaction_number, with_env=True, reads_catalog=False, uses_transaction=True
-        )
-    for name in ("txid_current_if_assigned", "pg_current_xact_id_if_assigned"):
-        yield f(name, (), INT8, _assigned_number, with_env=True, reads_catalog=False, uses_transaction=True)
-    yield f(
-        "pg_postmaster_start_time",
-        (),
-        TIMESTAMPTZ,
-        lambda context: context.info.node_started_us - _EPOCH_2000_US,
-    )
+    yield f("current_query", (), TEXT, lambda context: context.info.query(), reads_catalog=False)
+    for name in ("pg_postmaster_start_time", "pg_conf_load_time"):
+        yield f(name, (), TIMESTAMPTZ, lambda context: context.info.node_started_us - _EPOCH_2000_US)
+    yield f("pg_current_logfile", (TEXT,), TEXT, _constant(None), optional=1)
+    yield f("pg_jit_available", (), BOOL, _constant(False))
+    yield f("pg_safe_snapshot_blocking_pids", (INT4,), array_of(INT4), _constant([]))
+    yield f("pg_settings_get_flags", (TEXT,), TEXT_ARRAY, _setting_flags)
     yield f("pg_is_in_recovery", (), BOOL, _constant(False), reads_catalog=False)
     yield f("pg_my_temp_schema", (), OID, _my_temporary)
     yield f("pg_is_other_temp_schema", (OID,), BOOL, _other_temporary)
@@ -477,7 +481,9 @@ def _of_session() -> Rows:
     )
     yield f("pg_blocking_pids", (INT4,), array_of(INT4), _constant([]))
     yield f("pg_tablespace_location", (OID,), TEXT, _constant(""))
-    yield f("pg_encoding_to_char", (INT4,), NAME, lambda context, code: "UTF8" if code == UTF8 else "")
+    yield f(
+        "pg_encoding_to_char", (INT4,), NAME, lambda context, code: dict(enumerate(ENCODINGS)).get(code, "")
+    )
     yield f("pg_char_to_encoding", (NAME,), INT4, _encoding_number)
     yield f("getdatabaseencoding", (), NAME, _constant("UTF8"))
     yield f(
@@ -486,12 +492,28 @@ def _of_session() -> Rows:
     for side in ("client", "server"):
         yield f(f"inet_{side}_addr", (), INET, partial(_endpoint, side, 0))
         yield f(f"inet_{side}_port", (), INT4, partial(_endpoint, side, 1))
-    for result in (REGCLASS, REGTYPE, REGPROC, REGPROCEDURE, REGNAMESPACE, REGROLE):
+    for result in (
+        REGCLASS,
+        REGTYPE,
+        REGPROC,
+        REGPROCEDURE,
+        REGNAMESPACE,
+        REGROLE,
+        REGOPER,
+        REGOPERATOR,
+        REGCOLLATION,
+    ):
         yield f(f"to_{result.name}", (TEXT,), result, partial(_to_reg, result.name))
 
 
 def _encoding_number(context: CatalogContext, name: str) -> int:
-    return UTF8 if name.upper().replace("-", "").replace("_", "") in ("UTF8", "UNICODE") else -1
+    found = find_encoding(name)
+    return 0 if re.fullmatch("(?i)sql.?ascii", name) else ENCODINGS.index(found.name) if found else -1
+
+
+def _setting_flags(context: CatalogContext, name: str) -> list[str] | None:
+    key = name.lower()
+    return ["NO_RESET_ALL"] * (key in ("role", "session_authorization")) if key in SETTINGS else None
 
 
 def _sizes() -> Rows:
@@ -506,6 +528,10 @@ def _options(context: CatalogContext, options: list[str]) -> list[tuple[str, str
 
 def _expanded(context: CatalogContext, items: list[Any]) -> list[tuple[Any, int]]:
     return [(item, at) for at, item in enumerate(items, 1)]
+
+
+def _databases_in(context: CatalogContext, tablespace: int) -> list[tuple[int]]:
+    return [(one.id,) for one in context.catalog.databases() if tablespace == DEFAULT_TABLESPACE]
 
 
 def _keywords(context: CatalogContext) -> list[tuple[str, str, bool, str]]:
@@ -525,6 +551,9 @@ def _sets() -> Rows:
     words = (TEXT, "word"), (CHAR_INTERNAL, "catcode"), (BOOL, "barelabel"), (TEXT, "catdesc")
     extensions = (NAME, "name"), (TEXT, "default_version"), (TEXT, "comment")
     yield f("pg_options_to_table", (TEXT_ARRAY,), RECORD, _options, columns=options)
+    yield f(
+        "pg_tablespace_databases", (OID,), OID, _databases_in, columns=((OID, "pg_tablespace_databases"),)
+    )
     yield f("pg_get_keywords", (), RECORD, _keywords, columns=words)
     yield f("pg_available_extensions", (), RECORD, available_extensions, columns=extensions)
     yield f("_pg_expandarray", (INT2VECTOR,), RECORD, _expanded, columns=((INT2, "x"), (INT4, "n")))
@@ -554,12 +583,12 @@ def function_functions(builtins: Builtins) -> list[CatalogFunction]:
             part for part in (type_names(found.args[:-1]), f"VARIADIC {type_names(found.args[-1:])}") if part
         )
 
-    def is_visible(context: CatalogContext, oid: int) -> bool:
+    def function_is_visible(context: CatalogContext, oid: int) -> bool:
         found = builtins.by_oid.get(oid)
         return not (found and found.extension and function_qualifier(context, found.extension, found.name))
 
     return [
-        CatalogFunction("pg_function_is_visible", (OID,), BOOL, is_visible),
+        CatalogFunction("pg_function_is_visible", (OID,), BOOL, function_is_visible),
         CatalogFunction("pg_get_function_result", (OID,), TEXT, result),
         CatalogFunction("pg_get_function_arguments", (OID,), TEXT, arguments),
         CatalogFunction("pg_get_function_identity_arguments", (OID,), TEXT, arguments),

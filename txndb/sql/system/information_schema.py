@@ -20,7 +20,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.inheritance import table_of, visible_columns
-from txndb.sql.system.collations import collation_name
+from txndb.sql.catalog.names import collation_name
 from txndb.sql.system.objects import (
     ACTION_NAMES,
     collation_of,

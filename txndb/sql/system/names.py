@@ -1,21 +1,17 @@
-"""Names of functions and relations for regproc, regprocedure and regclass."""
+"""Names of functions, operators and relations for the reg* types."""
 
 from __future__ import annotations
-
-import re
-from typing import Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, function_qualifier
-from txndb.sql.catalog.names import CatalogNames, by_oid, split_name
+from txndb.sql.catalog.names import CatalogNames, by_oid, split_name, split_signature
 from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.builtin import Builtins, Function, type_names
 from txndb.sql.system.functions import relation_name
+from txndb.sql.system.lookup import is_visible, namespace_name, rows_by
 from txndb.sql.types.text.strings import quote_ident
-
-_SIGNATURE: Final = re.compile(r"(.*?)\s*\((.*)\)\s*\Z", re.DOTALL)
 
 
 class BuiltinNames:
@@ -25,15 +21,13 @@ class BuiltinNames:
         self._builtins = builtins
 
     def oid_of(self, context: CatalogContext, kind: str, name: str) -> int:
-        """The oid of a function, with its argument types for regprocedure; 42883, or 42725 if several fit."""
-        found = _SIGNATURE.match(name)
+        """Return the oid of a function or an operator. Raise 42883, or 42725 if several fit."""
+        if kind in ("regoper", "regoperator"):
+            return _operator_oid(context, name, typed=kind == "regoperator")
         if kind == "regprocedure":
-            if found is None:
-                raise sql_error("22P02", "expected a left parenthesis")
-            args = tuple(
-                CatalogNames(context).oid_of("regtype", a.strip()) for a in found[2].split(",") if a.strip()
-            )
-            for function in self._named(context, found[1]):
+            called, types = split_signature(name)
+            args = tuple(CatalogNames(context).oid_of("regtype", one) for one in types)
+            for function in self._named(context, called):
                 if function.args == args:
                     return function.oid
             raise _missing(name)
@@ -47,7 +41,7 @@ class BuiltinNames:
     def _named(self, context: CatalogContext, name: str) -> list[Function]:
         parts = split_name(name)
         found = self._builtins.by_name.get(parts[-1], [])
-        if len(parts) == 1 or parts[0] == "pg_catalog":
+        if len(parts) == 1 or parts[-2] == "pg_catalog":
             return found
         return [
             one for one in found if one.extension and extension_schema(context, one.extension) == parts[0]
@@ -57,6 +51,8 @@ class BuiltinNames:
         """The name of a relation (qualified where it must be) or function; None when there is none."""
         if kind == "regclass":
             return relation_name(context, oid)
+        if kind in ("regoper", "regoperator"):
+            return _operator_name(context, oid, typed=kind == "regoperator")
         stored, path = by_oid(context, oid), context.info.search_path
         if isinstance(stored, FunctionDesc):
             return (signature_of if kind == "regprocedure" else qualified)(context.catalog, stored, path)
@@ -68,6 +64,44 @@ class BuiltinNames:
         if kind == "regprocedure":
             return f"{name}({type_names(found.args).replace(', ', ',')})"
         return name if schema or len(self._builtins.by_name[found.name]) == 1 else f"pg_catalog.{name}"
+
+
+def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:
+    name, types = split_signature(text) if typed else (text, [])
+    if typed and len(types) != 2:
+        raise sql_error(
+            "42P02" if len(types) < 2 else "54023", "an operator has two argument types, or NONE and one"
+        )
+    args = [
+        0 if one.strip().lower() == "none" else CatalogNames(context).oid_of("regtype", one) for one in types
+    ]
+    *schema, symbol = split_name(name)
+    found = [
+        oid
+        for oid, row in rows_by(context, "pg_operator").items()
+        if row["oprname"] == symbol
+        and args in ([], [row["oprleft"], row["oprright"]])
+        and schema in ([], [namespace_name(context, row["oprnamespace"])])
+    ]
+    if not found:
+        raise sql_error("42883", f"operator does not exist: {text}")
+    if len(found) > 1:
+        raise sql_error("42725", f"more than one operator named {text}")
+    return int(found[0])
+
+
+def _operator_name(context: CatalogContext, oid: int, *, typed: bool) -> str | None:
+    operators = rows_by(context, "pg_operator")
+    if (row := operators.get(oid)) is None:
+        return None
+    name = row["oprname"]
+    is_ambiguous = not typed and sum(one["oprname"] == name for one in operators.values()) > 1
+    if is_ambiguous or not is_visible("pg_operator", "opr", context, oid):
+        name = f"{quote_ident(namespace_name(context, row['oprnamespace']))}.{name}"
+    types = (
+        CatalogNames(context).name_of("regtype", row[side]) or "NONE" for side in ("oprleft", "oprright")
+    )
+    return f"{name}({','.join(types)})" if typed else str(name)
 
 
 def _missing(name: str) -> SqlError:

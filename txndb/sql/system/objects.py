@@ -43,14 +43,13 @@ from txndb.sql.catalog.inheritance import (
     table_of,
     visible_columns,
 )
-from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.builtin import INVERTED_CLASSES, OPERATOR_CLASS_BY_TYPE, type_facts
-from txndb.sql.system.collations import collation_name
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type
@@ -59,6 +58,7 @@ from txndb.sql.types.text.strings import quote_ident, quote_literal
 BOUND_OF: Final = "bound of "
 """A partition's `relpartbound` is this prefix and its id, which pg_get_expr expands."""
 HEAP: Final = 2
+DEFAULT_TABLESPACE: Final = 1663
 UTF8: Final = 6
 LOCALE: Final = "C.UTF-8"
 SCHEMA_OIDS: Final = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}
@@ -685,7 +685,7 @@ def pg_database(view: View) -> Iterator[Row]:
             "datlocprovider": "c",
             "datallowconn": True,
             "datconnlimit": -1,
-            "dattablespace": 1663,
+            "dattablespace": DEFAULT_TABLESPACE,
             "datcollate": "C",
             "datctype": LOCALE,
             **recorded(database),

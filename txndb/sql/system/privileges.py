@@ -12,10 +12,11 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
-from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, kind_of
+from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, item_text, kind_of
 from txndb.sql.catalog.descriptors import PUBLIC, AclItem, RoleDesc, SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.names import CatalogNames
+from txndb.sql.catalog.names import CatalogNames, by_oid
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.acl import split_item
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
@@ -26,8 +27,6 @@ _ASKED: Final = (
     | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
 """The privileges that can be tested for each kind of object."""
-NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
-_ITEM: Final = re.compile(rf"{NAME}=((?:[{''.join(WORDS)}]\*?)*)/{NAME}")
 
 
 def _role_id(context: CatalogContext, role: Any) -> int:
@@ -135,25 +134,38 @@ def _row_security_active(context: CatalogContext, table: Any) -> bool:
 
 def _exploded(context: CatalogContext, items: list[Any]) -> list[tuple[int, int, str, bool]]:
     rows = []
-    for text in items:
-        found = _ITEM.fullmatch(str(text))
-        if found is None:
-            raise sql_error("22P02", f'invalid input syntax for type aclitem: "{text}"')
-        grantor, grantee = (
-            _role_id(context, name[1:-1].replace('""', '"') if name[:1] == '"' else name or PUBLIC)
-            for name in found.group(3, 1)
-        )
-        rows += [(grantor, grantee, WORDS[one[0]], len(one) > 1) for one in re.findall(r"\w\*?", found[2])]
+    for grantee, privileges, grantor in map(split_item, items):
+        roles = _role_id(context, grantor or PUBLIC), _role_id(context, grantee or PUBLIC)
+        rows += [(*roles, WORDS[one[0]], len(one) > 1) for one in privileges]
     return rows
+
+
+def _has_parameter_privilege(context: CatalogContext, *args: Any) -> bool:
+    """No privilege on a parameter can be granted, so only superusers have one."""
+    may = _acl_checker(context, args, 2)
+    _asked(args[-1], ("SET", "ALTER SYSTEM").__contains__)
+    return may.superuser
+
+
+def _make_item(context: CatalogContext, grantee: int, grantor: int, privilege: str, grantable: bool) -> str:
+    if privilege.upper() not in LETTERS:
+        raise sql_error("22023", f'unrecognized privilege type: "{privilege}"')
+    letter = LETTERS[privilege.upper()]
+    item = AclItem(grantee, grantor, letter, letter * grantable)
+    return item_text(item, lambda oid: getattr(by_oid(context, oid), "name", str(oid)))
 
 
 def privilege_functions() -> Iterator[CatalogFunction]:
     """Yield each privilege inquiry function with and without a leading role argument."""
     for count in (1, 2):
         yield CatalogFunction("pg_has_role", (*(ANY,) * count, TEXT), BOOL, _has_role)
+        yield CatalogFunction(
+            "has_parameter_privilege", (*(ANY,) * count, TEXT), BOOL, _has_parameter_privilege
+        )
         for kind in _ASKED:
             args = (*(ANY,) * (count + (kind == "column")), TEXT)
             yield CatalogFunction(f"has_{kind}_privilege", args, BOOL, partial(_has_privilege, kind))
+    yield CatalogFunction("makeaclitem", (OID, OID, TEXT, BOOL), ACLITEM, _make_item)
     yield CatalogFunction("row_security_active", (ANY,), BOOL, _row_security_active)
     columns = (OID, "grantor"), (OID, "grantee"), (TEXT, "privilege_type"), (BOOL, "is_grantable")
     yield CatalogFunction("aclexplode", (array_of(ACLITEM),), RECORD, _exploded, columns=columns)

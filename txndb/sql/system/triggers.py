@@ -7,11 +7,18 @@ from collections.abc import Iterator, Sequence
 from typing import Final, cast
 
 from txndb.sql.binder.printing import definition_sql
-from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
+from txndb.sql.catalog.descriptors import (
+    ForeignKeyDesc,
+    FunctionDesc,
+    SequenceDesc,
+    TableDesc,
+    TriggerDesc,
+    ViewDesc,
+)
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.system.objects import schema_name
+from txndb.sql.system.objects import check_oid, schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
@@ -24,6 +31,7 @@ _BITS: Final = {
     "TRUNCATE": 32,
     "INSTEAD": 64,
 }
+_KEY_EVENTS: Final = ("INSERT", "DELETE", "UPDATE")
 _DEFERRALS: Final = {
     "": "NOT DEFERRABLE INITIALLY IMMEDIATE",
     "i": "DEFERRABLE INITIALLY IMMEDIATE",
@@ -37,8 +45,28 @@ def _triggers(source: View | CatalogContext) -> Iterator[tuple[TableDesc | ViewD
             yield from ((owner, trigger) for trigger in owner.triggers)
 
 
+def _disabled_keys(source: View | CatalogContext) -> Iterator[tuple[int, TableDesc, ForeignKeyDesc]]:
+    """Yield the oid of a trigger, the table and the foreign key, for each table in which a key is disabled."""
+    tables = source.catalog.tables(source.info.database_id)
+    keys = {key.id: key for table in tables for key in table.foreign_keys}
+    for table in tables:
+        for place, key_id in enumerate(table.disabled_key_ids):
+            if key_id in keys:
+                yield check_oid(table, place), table, keys[key_id]
+
+
 def pg_trigger(view: View) -> Iterator[Row]:
-    """List the user-defined triggers. Foreign keys have no triggers here."""
+    """List the user-defined triggers. A foreign key has a row only where it is disabled, so that psql shows that."""
+    for oid, table, key in _disabled_keys(view):
+        yield {
+            "oid": oid,
+            "tgrelid": table.id,
+            "tgname": key.name,
+            "tgtype": 1 + sum(_BITS[event] for event in _KEY_EVENTS),
+            "tgenabled": "D",
+            "tgisinternal": True,
+            "tgconstraint": key.id,
+        }
     for owner, t in _triggers(view):
         yield {
             "oid": t.id,
@@ -107,6 +135,12 @@ def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) 
     """Return the CREATE TRIGGER statement of a trigger."""
     found = next((pair for pair in _triggers(context) if pair[1].id == oid), None)
     if found is None:
+        for _, table, key in (one for one in _disabled_keys(context) if one[0] == oid):
+            events, name = (
+                " OR ".join(_KEY_EVENTS),
+                qualified(context.catalog, table, context.info.search_path),
+            )
+            return f"CREATE CONSTRAINT TRIGGER {quote_ident(key.name)} AFTER {events} ON {name} FOR EACH ROW"
         return None
     (owner, t), path = found, context.info.search_path
     names = {column.position: quote_ident(column.name) for column in owner.columns}

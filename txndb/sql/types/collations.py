@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import cache
 from typing import Final
 from zlib import crc32
 
@@ -77,14 +78,15 @@ def built_in(name: str) -> Collation | None:
     return Collation(name, locale=locale) if locale in icu.locales() else None
 
 
-def all_built_in() -> list[Collation]:
+@cache
+def built_in_by_oid() -> dict[int, Collation]:
     names = [f"{locale}-x-icu" for locale in sorted(icu.locales())]
     names += [
         locale.replace("-", "_") + suffix
         for locale in sorted(icu.locales())
         for suffix in ("", ".utf8", ".UTF-8")
     ]
-    return list(filter(None, map(built_in, (*CODE_POINT_COLLATIONS, *names))))
+    return {one.oid: one for one in filter(None, map(built_in, (*CODE_POINT_COLLATIONS, *names)))}
 
 
 def derived(collations: Iterable[Collation | None]) -> Collation | None:

@@ -81,6 +81,8 @@ class EvalContext:
     styles: Styles = USUAL_STYLES
     search_configuration: str = "english"
     similarity_threshold: float = 0.3
+    is_replica: bool = False
+    """Whether `session_replication_role` is `replica`, which switches off foreign keys and ordinary triggers."""
     txn_time_us: int | None = None
     statement_time_us: int | None = None
     clock_us: Callable[[], int] = _no_clock

@@ -265,7 +265,9 @@ TYPE_EXTENSIONS: Final = {one.name: one.extension for one in DEFINITIONS.values(
 _EXTENSIONS: Final = {
     oid: d.extension for d in DEFINITIONS.values() if d.extension for oid in (d.oid, d.array)
 }
-_OBJECT_NAMES: Final = {one.oid for one in (REGPROC, REGPROCEDURE, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE)}
+_OBJECT_NAMES: Final = {
+    one.oid for one in (REGPROC, REGPROCEDURE, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE, REGCOLLATION)
+}
 
 USER_TYPES: Final = 1 << 30
 """The first oid of user-defined types. An enum type has an even oid, and its array type the next odd one."""

@@ -30,10 +30,13 @@ _SINGLE_BYTE: Final = {
     "KOI8R": "koi8-r",
     "KOI8U": "koi8-u",
 }
-_OTHERS: Final = (
-    "BIG5 EUC_CN EUC_JIS_2004 EUC_JP EUC_KR EUC_TW GB18030 GBK JOHAB MULE_INTERNAL SHIFT_JIS_2004 SJIS UHC"
+ENCODINGS: Final = tuple(
+    """SQL_ASCII EUC_JP EUC_CN EUC_KR EUC_TW EUC_JIS_2004 UTF8 MULE_INTERNAL LATIN1 LATIN2 LATIN3 LATIN4 LATIN5 LATIN6
+    LATIN7 LATIN8 LATIN9 LATIN10 WIN1256 WIN1258 WIN866 WIN874 KOI8R WIN1251 WIN1252 ISO_8859_5 ISO_8859_6 ISO_8859_7
+    ISO_8859_8 WIN1250 WIN1253 WIN1254 WIN1255 WIN1257 KOI8U SJIS BIG5 GBK UHC GB18030 JOHAB
+    SHIFT_JIS_2004""".split()  # noqa: SIM905
 )
-"""The multibyte encodings, which are known by name only."""
+"""All encodings, in the order of their numbers."""
 _ALIASES: Final = {
     "abc": "WIN1258",
     "alt": "WIN866",
@@ -57,8 +60,7 @@ def _letters(name: str) -> str:
 
 
 def _known() -> dict[str, Encoding]:
-    found = {_letters(name): Encoding(name, codec) for name, codec in _SINGLE_BYTE.items()}
-    found |= {_letters(name): Encoding(name, "") for name in _OTHERS.split()}
+    found = {_letters(name): Encoding(name, _SINGLE_BYTE.get(name, "")) for name in ENCODINGS}
     found |= {alias: found[_letters(name)] for alias, name in _ALIASES.items()}
     found |= {f"windows{key[3:]}": found[key] for key in tuple(found) if re.fullmatch(r"win\d+", key)}
     # SQL_ASCII leaves bytes as they are, and every text here is UTF-8

@@ -17,7 +17,8 @@ from txndb.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
 
 Key = tuple[Any, ...]
 
-_TEXT: Final = re.compile(r"\s*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\)\s*", re.ASCII)
+_TEXT: Final = re.compile(r"[^(),]*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
+"""Like PostgreSQL, this ignores the text around the parentheses. DuckDB sends quotes there."""
 _BINARY: Final = struct.Struct("!IH")
 _OFFSETS: Final = 65_535
 """The number of offsets in a block. As in PostgreSQL, no row has offset 0."""

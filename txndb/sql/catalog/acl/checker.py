@@ -20,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     READ_ALL_DATA_ID,
     ROOT_ROLE_ID,
+    SIGNAL_BACKEND_ID,
     WRITE_ALL_DATA_ID,
     Acl,
     DatabaseDesc,
@@ -120,6 +121,13 @@ class AclChecker:
     def must_be_superuser(self, to: str) -> None:
         if not self.superuser:
             raise sql_error("42501", f"must be superuser to {to}")
+
+    def must_be_able_to_signal(self, role_id: int) -> None:
+        """Raise 42501 unless the user may cancel or end the sessions of a role."""
+        if self.of(role_id).superuser:
+            self.must_be_superuser("signal a superuser's session")
+        if not (self.acts_for(role_id) or self.acts_for(SIGNAL_BACKEND_ID)):
+            raise sql_error("42501", "must be a member of the session's role, or of pg_signal_backend")
 
     # --- objects
 

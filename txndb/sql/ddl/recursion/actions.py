@@ -104,11 +104,13 @@ class AlterRecursion:
                 await self._apply_to_hierarchy(table, action)
             case ast.AddConstraint():
                 await self._add_constraint(table, action)
+            case EnableTrigger(foreign_keys=True) if table.strategy:
+                await self._apply_to_hierarchy(table, action)
             case EnableTrigger() if table.strategy and not self._only:
                 await self._do(table, action)
                 for trigger in table.triggers:
                     if trigger.for_each_row and action.name in (None, trigger.name):
-                        await self._apply_to_hierarchy(table, replace(action, name=trigger.name))
+                        await self._apply_to_hierarchy(table, EnableTrigger(trigger.name, action.state))
             case _:
                 await self._do(table, action)
 

@@ -45,6 +45,10 @@ def function_call(
     return msgspec.structs.replace(call, filter=filter_, over=over, within=tuple(within or ()))
 
 
+def collation_for(ctx: ParseContext, pos: int, value: ast.Expr) -> ast.FunctionCall:
+    return ast.FunctionCall(("pg_collation_for",), (value,), pos=pos)
+
+
 def window_name(ctx: ParseContext, pos: int, name: Token) -> ast.WindowSpec:
     return ast.WindowSpec(name.value, named=True, pos=name.start + 1)
 

@@ -73,10 +73,11 @@ def exclude(
     pairs: list[tuple[ast.IndexElement, str]],
     include: list[str] | None,
     options: list[ast.StorageParameter] | None,
+    tablespace: str | None,
     where: ast.Expr | None,
 ) -> ast.Constraint:
     elements, operators = zip(*pairs, strict=True)
-    storage = ast.Storage(pairs_of(options))
+    storage = ast.Storage(pairs_of(options), tablespace)
     index = ast.CreateIndex(
         ast.Name(()),
         elements,

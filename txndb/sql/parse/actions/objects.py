@@ -165,14 +165,19 @@ def drop(
     if_exists: bool | None,
     names: list[ast.Name],
     cascade: bool | None,
+    force: bool | None,
 ) -> ast.Drop:
+    if force and kind != "DATABASE":
+        raise ctx.fail(None)
     if kind == "DATABASE" and (len(names) > 1 or len(names[0].parts) > 1 or cascade is not None):
         raise ctx.fail(None)
     if concurrently and kind != "INDEX":
         raise ctx.fail(names[0].pos)
     if concurrently and (cascade or len(names) > 1):
         raise sql_error("0A000", "DROP INDEX CONCURRENTLY does not support CASCADE or multiple indexes")
-    return ast.Drop(kind, tuple(names), bool(if_exists), bool(cascade), bool(concurrently), pos=pos)
+    return ast.Drop(
+        kind, tuple(names), bool(if_exists), bool(cascade), bool(concurrently), bool(force), pos=pos
+    )
 
 
 def schema_with(

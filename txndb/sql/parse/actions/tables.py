@@ -256,14 +256,12 @@ def named_constraint(ctx: ParseContext, pos: int, name: Token, constraint: ast.C
     return msgspec.structs.replace(constraint, name=name.value, pos=pos)
 
 
-def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, options: Any) -> ast.Constraint:
-    return ast.Unique(
-        None, nulls_distinct=distinct is not False, storage=ast.Storage(pairs_of(options)), pos=pos
-    )
+def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, *storage: Any) -> ast.Constraint:
+    return table_unique(ctx, pos, distinct, [], *storage)
 
 
-def column_primary(ctx: ParseContext, pos: int, options: Any) -> ast.Constraint:
-    return ast.PrimaryKey(None, storage=ast.Storage(pairs_of(options)), pos=pos)
+def column_primary(ctx: ParseContext, pos: int, *storage: Any) -> ast.Constraint:
+    return table_primary_key(ctx, pos, [], *storage)
 
 
 def column_references(ctx: ParseContext, pos: int, *references: Any) -> ast.Constraint:

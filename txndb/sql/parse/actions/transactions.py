@@ -41,6 +41,10 @@ def set_transaction(ctx: ParseContext, pos: int, modes: list[dict[str, Any]]) ->
     return ast.SetTransaction(_modes(ctx, pos, modes), pos=pos)
 
 
+def set_snapshot(ctx: ParseContext, pos: int, identifier: Token) -> ast.SetTransaction:
+    return ast.SetTransaction(ast.TransactionModes(pos=pos), snapshot=identifier.value, pos=pos)
+
+
 def set_characteristics(ctx: ParseContext, pos: int, modes: list[dict[str, Any]]) -> ast.SetTransaction:
     return ast.SetTransaction(_modes(ctx, pos, modes), True, pos=pos)
 

@@ -100,5 +100,11 @@ def create_trigger(
     return made
 
 
-def enable_trigger(ctx: ParseContext, pos: int, state: str, name: str | None) -> EnableTrigger:
+def enable_trigger(ctx: ParseContext, pos: int, state: str, name: str) -> EnableTrigger:
     return EnableTrigger(name, _STATES[state], pos=pos)
+
+
+def enable_triggers(ctx: ParseContext, pos: int, state: str, which: Token) -> EnableTrigger:
+    if state not in ("ENABLE", "DISABLE"):
+        raise ctx.fail(which.start + 1)
+    return EnableTrigger(None, _STATES[state], foreign_keys=which.kind == "ALL", pos=pos)

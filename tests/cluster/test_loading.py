@@ -1,0 +1,109 @@
+"""What tools that dump and load need from a cluster: exported snapshots, disabled foreign keys, a forced DROP."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld, leased
+from txndb.errors import TxndbError
+from txndb.limits import EXPORTED_SNAPSHOTS_MAX
+from txndb.sql.backup.protected_timestamps import read_holds
+from txndb.tools.localcluster import LocalCluster
+from txndb.versions import Since
+
+EXPORT = "SELECT pg_export_snapshot()"
+FAMILY = (
+    "CREATE TABLE p (id int PRIMARY KEY)",
+    "CREATE TABLE c (p int REFERENCES p)",
+    "INSERT INTO p VALUES (1)",
+)
+
+
+def code_of(world: LeaseWorld, connection, *statements: str) -> str:
+    with pytest.raises(TxndbError) as raised:
+        world.execute(connection, *statements)
+    return raised.value.code
+
+
+def test_another_node_reads_the_data_and_the_catalog_of_an_exported_snapshot() -> None:
+    world = leased()
+    world.at(1, "CREATE DATABASE other")
+    exporter, importer = world.connect(1), world.connect(2)
+    [(name,)] = world.execute(exporter, "BEGIN READ ONLY", EXPORT)
+    importing = ("BEGIN", f"SET TRANSACTION SNAPSHOT '{name}'")
+    world.wait(0.1)
+    world.at(3, "UPDATE t SET v = 11", "ALTER TABLE t ADD w int", "DROP TABLE t")
+
+    assert world.execute(importer, *importing, "LOCK t IN ACCESS SHARE MODE NOWAIT", "TABLE t") == [(1, 10)]
+    assert world.execute(exporter, "TABLE t") == [(1, 10)]
+    assert code_of(world, world.connect(3), *importing, "DELETE FROM t") == "25006"
+    assert code_of(world, world.connect(3, "other"), *importing) == "0A000"
+    world.execute(exporter, "COMMIT")
+    assert world.execute(importer, "TABLE t") == [(1, 10)]
+    assert code_of(world, world.connect(3), *importing) == "22023"
+    world.execute(exporter, "BEGIN", *[EXPORT] * EXPORTED_SNAPSHOTS_MAX)
+    assert code_of(world, exporter, EXPORT) == "54000"
+
+
+def test_a_shared_snapshot_outlives_the_versions_that_are_usually_kept() -> None:
+    world = leased()
+    exporter, importer = world.connect(2), world.connect(3)
+    [(name,)] = world.execute(exporter, "BEGIN READ ONLY", EXPORT)
+    world.wait(0.1)
+    world.at(1, "UPDATE t SET v = 11")
+    ttl_s = world.node(1).limits.versions_us / 1e6
+    world.wait(1.2 * ttl_s)
+    world.execute(importer, "BEGIN", f"SET TRANSACTION SNAPSHOT '{name}'")
+    world.execute(exporter, "COMMIT")
+    world.wait(0.6 * ttl_s)  # The simulator protects versions for twice as long as it keeps them.
+    assert world.execute(importer, "TABLE t") == [(1, 10)]
+    world.execute(importer, "COMMIT")
+    world.wait(ttl_s)
+    assert world.run(read_holds(world.node(1))) == []
+
+
+def test_deleting_a_parent_without_checks_still_conflicts_with_a_new_child() -> None:
+    world = LeaseWorld()
+    world.at(1, *FAMILY)
+    inserter, deleter = world.connect(1), world.connect(2)
+    world.execute(inserter, "BEGIN", "INSERT INTO c VALUES (1)")
+    world.execute(deleter, "SET session_replication_role = replica")
+    deleting = world.start(deleter.execute("DELETE FROM p"))
+    world.wait(0.5)
+    assert not deleting.done()
+    world.execute(inserter, "COMMIT")
+    assert world.finish(deleting).tag == "DELETE 1"
+
+
+def test_older_members_keep_foreign_keys_in_force_and_export_nothing() -> None:
+    world = LeaseWorld(binary_version=Since.DISABLED_FOREIGN_KEYS - 1)
+    connection = world.connect(1)
+    world.execute(connection, *FAMILY, "ALTER TABLE c DISABLE TRIGGER ALL")
+    assert code_of(world, connection, "INSERT INTO c VALUES (2)") == "23503"
+    assert code_of(world, connection, EXPORT) == "0A000"
+
+
+@pytest.mark.process
+def test_a_forced_drop_ends_the_sessions_of_the_database(tmp_path: Path) -> None:
+    with (
+        LocalCluster(tmp_path, 1) as cluster,
+        psycopg.connect(cluster.nodes[0].url, autocommit=True) as admin,
+    ):
+        admin.execute("CREATE ROLE ann CREATEDB")
+        admin.execute("CREATE DATABASE shop OWNER ann")
+        with closing(psycopg.connect(cluster.nodes[0].url, dbname="shop")) as user:
+            user.execute("CREATE TABLE t (k int)")
+            user.commit()
+            admin.execute("SET ROLE ann")
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                admin.execute("DROP DATABASE shop WITH (FORCE)")
+            user.execute("INSERT INTO t VALUES (1)")
+            admin.execute("RESET ROLE")
+            admin.execute("DROP DATABASE shop WITH (FORCE)")
+            with pytest.raises(psycopg.OperationalError):
+                user.commit()
+            assert user.closed

@@ -1,0 +1,17 @@
+"""The system information functions of PostgreSQL that have no true answer here, each with the reason."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_BY_REASON: Final = {
+    "snapshots are timestamps, not sets of transaction ids": """pg_current_snapshot pg_snapshot_xip pg_snapshot_xmax
+        pg_snapshot_xmin pg_visible_in_snapshot txid_current_snapshot txid_snapshot_xip txid_snapshot_xmax
+        txid_snapshot_xmin txid_visible_in_snapshot""",
+    "no outcome is recorded under a transaction's number": """pg_xact_status txid_status pg_xact_commit_timestamp
+        pg_xact_commit_timestamp_origin pg_last_committed_xact mxid_age pg_get_multixact_members""",
+    "there is no control file": "pg_control_checkpoint pg_control_init pg_control_recovery pg_control_system",
+    "the system catalog is computed, and declares no keys": "pg_get_catalog_foreign_keys",
+    "notifications have no shared queue": "pg_notification_queue_usage",
+}
+REFUSED: Final = {name: reason for reason, names in _BY_REASON.items() for name in names.split()}

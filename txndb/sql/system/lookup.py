@@ -1,0 +1,52 @@
+"""Finds rows of the system catalog by oid, for the functions that take any kind of object."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.system.relations import Row
+
+
+def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Any, Row]:
+    """Return the rows of a relation of pg_catalog by the columns `key`, or else by oid. Only the columns that depend on
+    nothing but the catalog may be used, because the result is cached with it."""
+    cache_key = ("pgcatalog rows", context.info.database_id, relation, key)
+    found: Any = context.catalog.derived.get(cache_key)
+    if found is None:
+        table = context.virtual.find("pg_catalog", relation)
+        assert table is not None
+        names = [column.name for column in table.columns]
+        rows = (dict(zip(names, row, strict=True)) for row in table.rows(context.catalog, context.info))
+        found = {tuple(row[name] for name in key) if key else row["oid"]: row for row in rows}
+        context.catalog.derived[cache_key] = found
+    return found  # type: ignore[no-any-return]
+
+
+def namespace_name(context: CatalogContext, oid: int) -> str:
+    fixed = {PG_CATALOG_OID: "pg_catalog", INFORMATION_SCHEMA_OID: "information_schema"}
+    return fixed.get(oid) or context.catalog.descriptors[oid].name
+
+
+def full_path(context: CatalogContext) -> tuple[str, ...]:
+    """Return the search path, with pg_catalog where it is searched."""
+    path = context.info.search_path
+    return path if "pg_catalog" in path else ("pg_catalog", *path)
+
+
+def is_visible(relation: str, prefix: str, context: CatalogContext, oid: int) -> bool | None:
+    """Whether the unqualified name of an object finds it. `prefix` begins the names of the relation's columns."""
+    row = rows_by(context, relation).get(oid)
+    if row is None:
+        return None
+    others = {"opr": ("oprleft", "oprright"), "opc": ("opcmethod",), "opf": ("opfmethod",)}.get(prefix, ())
+    key = (f"{prefix}name", *others)
+    namesakes = rows_by(context, relation, f"{prefix}namespace", *key)
+    for name in full_path(context):
+        schema = context.catalog.schema(name, context.info.database_id)
+        schema_id = PG_CATALOG_OID if name == "pg_catalog" else schema and schema.id
+        if (schema_id, *(row[column] for column in key)) in namesakes:
+            return bool(schema_id == row[f"{prefix}namespace"])
+    return False

@@ -1,0 +1,84 @@
+"""Functions that tell what an index can do, and which changes a relation accepts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from txndb.sql.catalog.descriptors import INDEX_METHODS, TableDesc, ViewDesc
+from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.parse.keywords import words
+from txndb.sql.system.functions import find_index
+from txndb.sql.types.core import BOOL, INT2, INT4, OID, REGCLASS, TEXT
+
+_OF_METHODS: Final = words("can_order can_unique can_multi_col can_exclude can_include")
+_OF_INDEXES: Final = words("clusterable index_scan bitmap_scan backward_scan")
+_OF_ORDERS: Final = words("asc desc nulls_first nulls_last")
+_OF_COLUMNS: Final = _OF_ORDERS | words("orderable distance_orderable returnable search_array search_nulls")
+_PROPERTIES: Final = {
+    "btree": _OF_METHODS | _OF_INDEXES | words("orderable returnable search_array search_nulls"),
+    "hash": words("can_exclude index_scan bitmap_scan backward_scan"),
+    "gist": words("can_multi_col can_exclude can_include clusterable index_scan bitmap_scan search_nulls"),
+    "gin": words("can_multi_col bitmap_scan"),
+    "brin": words("can_multi_col bitmap_scan search_nulls"),
+}
+"""The properties that PostgreSQL's access methods have. Those of pgvector have `_OF_VECTORS`."""
+_OF_VECTORS: Final = words("index_scan distance_orderable")
+_EVENT_BITS: Final = {"UPDATE": 4, "INSERT": 8, "DELETE": 16}
+
+
+def _has(method: str, name: str, known: frozenset[str]) -> bool | None:
+    return name.lower() in _PROPERTIES.get(method, _OF_VECTORS) if name.lower() in known else None
+
+
+def _of_method(context: CatalogContext, oid: int, name: str) -> bool | None:
+    method = next((method for method, known in INDEX_METHODS.items() if known == oid), None)
+    return None if method is None else _has(method, name, _OF_METHODS)
+
+
+def _of_index(context: CatalogContext, oid: int, name: str) -> bool | None:
+    found = find_index(context, oid)
+    return None if found is None else _has(found[1].method, name, _OF_INDEXES)
+
+
+def _of_column(context: CatalogContext, oid: int, number: int, name: str) -> bool | None:
+    found, name, at = find_index(context, oid), name.lower(), number - 1
+    if found is None or not 0 <= at < len(found[1].columns + found[1].include):
+        return None
+    index = found[1]
+    if at >= len(index.columns):  # a column of INCLUDE
+        return {"returnable": True, "orderable": False, "distance_orderable": False}.get(name)
+    if name not in _OF_ORDERS or index.method != "btree":
+        return _has(index.method, name, _OF_COLUMNS)
+    down = index.descending[at]
+    nulls_first = down != (at in index.reversed_nulls)
+    return {"asc": not down, "desc": down, "nulls_first": nulls_first, "nulls_last": not nulls_first}[name]
+
+
+def _accepted_events(
+    context: CatalogContext, oid: int, with_triggers: bool, column: int | None = None
+) -> int:
+    """Return the bits of the statements that can change a relation, or one of its columns."""
+    found = by_oid(context, oid)
+    if not isinstance(found, ViewDesc):
+        return sum(_EVENT_BITS.values()) * (isinstance(found, TableDesc) and not found.query)
+    events = {e for one in found.triggers if with_triggers and one.timing == "INSTEAD" for e in one.events}
+    if found.writable and (column is None or column - 1 in found.writable):
+        events |= _EVENT_BITS.keys()
+    return sum(_EVENT_BITS[event] for event in events)
+
+
+def _is_column_updatable(context: CatalogContext, oid: int, number: int, with_triggers: bool) -> bool:
+    needed = _EVENT_BITS["UPDATE"] | _EVENT_BITS["DELETE"]
+    return number > 0 and _accepted_events(context, oid, with_triggers, number) & needed == needed
+
+
+def property_functions() -> Iterator[CatalogFunction]:
+    f = CatalogFunction
+    yield f("pg_indexam_has_property", (OID, TEXT), BOOL, _of_method)
+    yield f("pg_index_has_property", (REGCLASS, TEXT), BOOL, _of_index)
+    yield f("pg_index_column_has_property", (REGCLASS, INT4, TEXT), BOOL, _of_column)
+    yield f("pg_relation_is_updatable", (REGCLASS, BOOL), INT4, _accepted_events)
+    yield f("pg_column_is_updatable", (REGCLASS, INT2, BOOL), BOOL, _is_column_updatable)

@@ -1,0 +1,42 @@
+"""Functions about the running transaction: its number, and the export of its snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from txndb.sql.catalog.virtual import CatalogContext, session_of
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import INT8, TEXT
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+
+def _number(env: EvalContext) -> int:
+    """Number the transaction by its start in microseconds, so that later ones are larger. This is not an xid."""
+    number = session_of(env).info.numbered = env.now_us() + UNIX_EPOCH_US
+    return number
+
+
+def _assigned_number(env: EvalContext) -> int | None:
+    """Return the transaction's number if it has written, or has already been asked for its number."""
+    info, number = session_of(env).info, env.now_us() + UNIX_EPOCH_US
+    txn = info.running and info.running.txn
+    return number if info.numbered == number or (txn and txn.writes) else None
+
+
+def _export_snapshot(context: CatalogContext) -> str:
+    info, block = context.info, context.info.running
+    assert block is not None
+    identifier = block.export_snapshot(info.backend_pid)
+    if block.explicit and block.txn is not None and not block.reads_committed:
+        info.locks.warn("only a READ ONLY transaction keeps reading at the snapshot that it has exported")
+    return identifier
+
+
+def transaction_functions() -> Iterator[CatalogFunction]:
+    f = partial(CatalogFunction, with_env=True, reads_catalog=False, uses_transaction=True)
+    for name in ("txid_current", "pg_current_xact_id"):
+        yield f(name, (), INT8, _number)
+        yield f(f"{name}_if_assigned", (), INT8, _assigned_number)
+    yield CatalogFunction("pg_export_snapshot", (), TEXT, _export_snapshot, volatility="v")
