@@ -84,3 +84,11 @@ class Since:
     DISABLED_FOREIGN_KEYS: Final = 8
     EXPORTED_SNAPSHOTS: Final = 8
     """A session's reported activity lists the snapshots that it has exported."""
+    EXTENSION_TYPES: Final = 8
+    """The extensions vector, hstore, unaccent and btree_gin, and columns of their types."""
+    INDEX_METHODS: Final = 8
+    """Indexes USING gist, hnsw and ivfflat, and further operator classes of gin."""
+    NEAREST_PUSHDOWN: Final = 8
+    """A scan's program may ask for the rows nearest to a vector."""
+    BUILT_IN_TRIGGERS: Final = 8
+    """A trigger may call tsvector_update_trigger, and a column may hold its configuration as a regconfig."""

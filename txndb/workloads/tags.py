@@ -1,7 +1,8 @@
 """Concurrent index builds under traffic: an index must find the same rows as a scan.
 
 This table is added to another workload's tables. Its rows are inserted, updated, moved and deleted at both isolation
-levels. Meanwhile an inverted index and a unique expression index are built, interrupted by faults, resumed and dropped.
+levels. Meanwhile indexes on terms, ranges, vectors and a unique expression are built, interrupted by faults, resumed
+and dropped.
 """
 
 from __future__ import annotations
@@ -25,12 +26,22 @@ _CHANGES: Final = (
 _DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_a ON tags USING gin (a)",
     "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS tags_n ON tags (abs(n))",
-    "DROP INDEX IF EXISTS tags_a, tags_n",
+    "DROP INDEX IF EXISTS tags_a, tags_n, tags_r, tags_v",
 )
+_NEWER_DEFINITIONS: Final = (
+    "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_r ON tags USING gist (int4range(n, n + k))",
+    "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_v ON tags USING hnsw ((ARRAY[n, k]::vector(2)) vector_l2_ops)",
+)
+"""A cluster refuses these before version 8."""
 _DEFINING: Final = 0.25
 _LOOKS: Final = (
     ("a @> '{1}'", "1 = ANY (a)"),
     ("abs(n) BETWEEN 0 AND 99", "true"),
+    ("int4range(n, n + k) @> 6", "n <= 6 AND 6 < n + k"),
+    (
+        "true ORDER BY ARRAY[n, k]::vector(2) <-> '[5,0]', k LIMIT 2",
+        "true ORDER BY (n - 5) * (n - 5) + k * k, k LIMIT 2",
+    ),
 )
 """Pairs of equivalent conditions, of which only the first can use an index."""
 
@@ -52,7 +63,7 @@ class Tags:
         """Change a row or an index."""
         rng = self.rng
         defines = rng.random() < _DEFINING
-        sql = rng.choice(_DEFINITIONS if defines else _CHANGES)
+        sql = rng.choice(_DEFINITIONS + _NEWER_DEFINITIONS if defines else _CHANGES)
         sql = sql.format(k=rng.randrange(_KEYS), n=rng.randrange(3 * _KEYS), tag=rng.randrange(_TAGS))
         begin = rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
 
@@ -63,7 +74,7 @@ class Tags:
                 else:
                     await client.transaction(lambda: client.statement(sql), begin)
             except TxndbError as error:
-                if error.code not in _EXPECTED:
+                if error.code not in _EXPECTED and not (error.code == "0A000" and sql in _NEWER_DEFINITIONS):
                     raise
                 await client.leave()
 

@@ -192,3 +192,14 @@ CREATE TABLE spelled (name text COLLATE "de-x-icu" PRIMARY KEY, mail text COLLAT
 CREATE INDEX by_swedish ON spelled (plain COLLATE "sv-x-icu");
 CREATE VIEW spelled_alike AS SELECT plain COLLATE anycase AS plain FROM spelled;
 INSERT INTO spelled VALUES ('Äpfel', 'A@x', 'Ann', 'z');
+CREATE EXTENSION hstore;
+CREATE EXTENSION unaccent;
+CREATE EXTENSION btree_gin;
+CREATE TABLE articles (id int PRIMARY KEY, title text, attributes hstore DEFAULT 'a=>1', shown int4range, words tsvector, CHECK (is_normalized(title, 'NFKC')));
+CREATE TRIGGER article_words BEFORE INSERT ON articles FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(words, 'pg_catalog.english', title);
+CREATE INDEX ON articles USING gist (id, shown);
+CREATE INDEX ON articles USING gist (words);
+CREATE INDEX ON articles USING gin (id, attributes);
+CREATE INDEX ON articles ("normalize"(title, 'NFKD'));
+CREATE VIEW plain_articles AS SELECT unaccent('public.unaccent', title) AS title, attributes -> 'a' AS a, attributes['b'] AS b FROM articles;
+INSERT INTO articles VALUES (1, 'Crème brûlée', 'a=>"x \"y\"", b=>NULL', '[1,5)');

@@ -67,7 +67,9 @@ def test_as_a_scan(how):
 
 def test_stored_keys_stay_what_they_are():
     columns = tuple(ColumnDesc(at, f"c{at}", oid) for at, oid in enumerate((23, 3802, 1007, 25)))
-    index = IndexDesc(2, "i", (1, 2, 3), (False,) * 3, opclasses=("jsonb_ops", "array_ops", "gin_trgm_ops"))
+    index = IndexDesc(
+        2, "i", (1, 2, 3), (False,) * 3, method="gin", opclasses=("jsonb_ops", "array_ops", "gin_trgm_ops")
+    )
     table = TableDesc(100, 1, 1, "t", columns, 4, IndexDesc(1, "p", (0,), (False,), True), True, (index,))
     keys = TableCodec(table).inverted[0].keys((7, '{"a": [1.5]}', [3], "Abä"))
     assert [key.hex() for key in keys] == [
@@ -76,3 +78,38 @@ def test_stored_keys_stay_what_they_are():
         "1029642902516714998925c85de5002907",
         "10296429025136790a0fa9089894002907",
     ]
+
+
+def test_ranges_and_scalars_as_a_scan():
+    bounds = ("'-Infinity'", "-1e30", "-70", "0", "0.25", "1", "8", "9", "4000", "1e400", "'NaN'")
+
+    def some_range(rng):
+        low, high = (rng.choice((bounds[at],) * 5 + ("NULL",)) for at in sorted(rng.choices(range(11), k=2)))
+        return f"numrange({low}, {high}, '{rng.choice(('[)', '[]', '()'))}')"
+
+    async def run():
+        rng, session = Random(1), await Database().session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, n numeric, r numrange)")
+        await session.execute("CREATE INDEX ON t USING gist (n, r)")
+        for k in range(80):
+            await session.execute(f"INSERT INTO t VALUES ({k}, {rng.choice(bounds)}, {some_range(rng)})")
+        await session.execute("UPDATE t SET r = r * numrange(0, 9), k = -k WHERE k % 5 = 0")
+        await session.execute("SET enable_seqscan = off")
+        for condition in (
+            "r && {0}",
+            "r @> {0}",
+            "{0} @> r",
+            "r = {0}",
+            "r -|- {0}",
+            "r @> {1}",
+            "n = {1} * 1.0",
+        ):
+            for _ in range(12):
+                where = condition.format(some_range(rng), f"({rng.choice(bounds)})::numeric")
+                assert "Bitmap Index Scan" in str(
+                    await rows(session, f"EXPLAIN SELECT k FROM t WHERE {where}")
+                )
+                expected = await rows(session, f"SELECT k FROM t WHERE ({where})::int = 1 ORDER BY k")
+                assert await rows(session, f"SELECT k FROM t WHERE {where} ORDER BY k") == expected, where
+
+    run_async(run())

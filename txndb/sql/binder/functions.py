@@ -224,7 +224,8 @@ def make_function(
             raise FeatureNotSupportedError(f"{name}() returns a set, which is supported in FROM only")
         return _catalog_call(st, name, args, found)
     resolve = builtin.resolve_variadic if variadic else builtin.resolve_function
-    call = _call(st, args, resolve(name, [a.type for a in args]))
+    call = _call(st, args, function := resolve(name, [a.type for a in args]))
+    st.has_effects |= function.is_slow
     if st.resolver and name == call.type.name and len(args) == 1 and call.args[0].type == UNKNOWN:
         st.resolver.note_constant(getattr(args[0], "position", 0), call.type)  # `date('…')` is a cast
     return call

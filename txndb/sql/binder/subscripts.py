@@ -1,4 +1,4 @@
-"""Binds `base[i]` and `base[l:u]` on arrays and JSONB, and assignments to them.
+"""Binds `base[i]` and `base[l:u]` on arrays, JSONB and hstore, and assignments to them.
 
 Consecutive brackets form one access: `a[1][2]` is an element of a two-dimensional array, and `a[1]` of that array is
 NULL. Next to a slice, a single subscript `n` means `1:n`. Parentheses end an access: `(a[2:3])[1]` is an element of the
@@ -16,10 +16,10 @@ from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.fields import field_at, place_of_field, with_field
 from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.catalog.rowtypes import fields_of
-from txndb.sql.functions import arrays
+from txndb.sql.functions import arrays, hstore
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Subscript
-from txndb.sql.types.core import CHAR_INTERNAL, INT4, JSONB, NAME, TEXT, SqlType, element_of
+from txndb.sql.types.core import CHAR_INTERNAL, HSTORE, INT4, JSONB, NAME, TEXT, SqlType, element_of
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
 
@@ -76,6 +76,13 @@ def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
     return keys
 
 
+def _hstore_key(binder: BindsExprs, places: list[Place]) -> Expr:
+    place = places[0]
+    if len(places) > 1 or isinstance(place, ast.Slice):
+        raise sql_error("0A000", "hstore allows only one subscript", position=place.pos)
+    return coerce(binder.st, binder.bind(place.index), TEXT, "a", position=place.index.pos)
+
+
 def _call(
     type_: SqlType, name: str, args: list[Expr], fn: Callable[..., Any], *, strict: bool = True
 ) -> Call:
@@ -88,6 +95,8 @@ def bind_access(binder: BindsExprs, node: Place, base: Expr | None = None) -> Ex
     base = base or binder.bind(inner)
     if base.type.oid == JSONB.oid:
         return _call(JSONB, "jsonb_subscript", [base, *_keys(binder, places)], access.subscripted)
+    if base.type.oid == HSTORE.oid:
+        return _call(TEXT, "hstore_subscript", [base, _hstore_key(binder, places)], hstore.fetch)
     if base.type.oid == NAME.oid and isinstance(node, ast.Subscript) and len(places) == 1:
         return _call(CHAR_INTERNAL, "name_byte", [base, _index(binder, node.index)], _byte_of_name)
     element = element_of(base.type)
@@ -127,6 +136,9 @@ def bind_assignment(
     if column.oid == JSONB.oid:
         args = [old, value(JSONB), *_keys(binder, places)]
         return _call(column, "jsonb_subscript_assign", args, access.assign, strict=False)
+    if column.oid == HSTORE.oid:
+        args = [old, value(TEXT), _hstore_key(binder, places)]
+        return _call(column, "hstore_subscript_assign", args, hstore.assign, strict=False)
     element = element_of(column)
     if element is None:
         raise _no_subscripts(column, target.pos)

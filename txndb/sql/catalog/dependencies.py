@@ -29,7 +29,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.functions.extensions import CLASS_EXTENSIONS, EXTENSIONS
+from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.types.core import TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_extension, type_owner
 
 D = TypeVar("D")
@@ -111,10 +111,8 @@ def _on_extension(source: Address, name: str) -> Edge:
 
 
 def _of_operator_classes(source: Address, table: TableDesc, index: IndexDesc) -> Iterator[Edge]:
-    yield from (
-        _on_extension(source, CLASS_EXTENSIONS[name]) for name in index.opclasses if name in CLASS_EXTENSIONS
-    )
-    for column in table.columns if index.method == "gist" else ():
+    yield from (_on_extension(source, one.extension) for one in index.classes if one.extension)
+    for column in table.columns if index.method == "gist" and not index.opclasses else ():
         if column.position in index.columns:
             type_ = type_by_oid(column.type_oid)
             if type_.category != "R" and type_ not in (TSVECTOR, TSQUERY):
@@ -139,7 +137,9 @@ def _of_relation(relation: TableDesc | ViewDesc) -> Iterator[Edge]:
             yield Edge(default := Address(own, "default", column.position), source, True)
             yield from _of_definition(default, column.default)
     for trigger in relation.triggers:
-        yield Edge(source := Address(own, "trigger", trigger.id), Address(trigger.function_id))
+        source = Address(own, "trigger", trigger.id)
+        if not trigger.built_in:
+            yield Edge(source, Address(trigger.function_id))
         yield from _on_columns(source, own, trigger.columns, automatic=False)
         yield from _of_definition(source, trigger.when)
 

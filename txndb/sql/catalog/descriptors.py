@@ -26,6 +26,7 @@ from txndb.sql.catalog.definitions import Definition, decode_definition, encode_
 from txndb.sql.types import icu
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
+from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
 
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
@@ -157,7 +158,15 @@ def column_type(column: ColumnDesc | KeyPart) -> SqlType:
     return type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(column.collation)
 
 
-INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
+INDEX_METHODS: Final = {
+    "btree": 403,
+    "hash": 405,
+    "gist": 783,
+    "gin": 2742,
+    "brin": 3580,
+    "hnsw": 14208,
+    "ivfflat": 14209,
+}
 """The index access methods and their oids in pg_am."""
 PATTERN_CLASSES: Final = {"text_pattern_ops": 4217, "varchar_pattern_ops": 4218, "bpchar_pattern_ops": 4219}
 INDEX_DEFINITION: Final = ("reloptions", "indcollation", "indclass")
@@ -188,9 +197,10 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a DEFERRABLE UNIQUE constraint, "i" or "d" for INITIALLY IMMEDIATE or DEFERRED. Duplicates may exist until
     the check, so the entries are stored like those of a non-unique index, and `unique` is False."""
     method: str = "btree"
-    """The declared method. A "gin" index is inverted (`executor.inverted`); all others are stored alike."""
+    """The declared method. How the index is stored depends on its operator classes."""
     opclasses: tuple[str, ...] = msgspec.field(default=(), name="classes")
-    """For an inverted index, the operator class of each column."""
+    """The operator class of each column, for an inverted index (`executor.inverted`) or a vector index
+    (`executor.vector_index`). An index without them is ordered by its columns."""
     valid: bool = True
     """False during a concurrent build: writers maintain the index, but nothing relies on it."""
     operators: tuple[str, ...] = ()
@@ -202,6 +212,16 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     recorded: Recorded = ()
     collation_versions: tuple[str, ...] = ()
     """The result of `collation_versions` when the index was built. Under other versions its keys are out of order."""
+    centroids: tuple[bytes, ...] = ()
+    """For a vector index, the centroid of each list."""
+
+    @property
+    def classes(self) -> list[OperatorClass]:
+        return [CLASSES[self.method, name] for name in self.opclasses]
+
+    @property
+    def of_vectors(self) -> bool:
+        return self.method in VECTOR_METHODS
 
     @property
     def inputs(self) -> tuple[int, ...]:
@@ -274,6 +294,8 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     deferral: str = ""
     state: str = "O"
     """Fires at the "O"rigin, at a "R"eplica, "A"lways, or is "D"isabled."""
+    built_in: str = ""
+    """The name of its function if that is built in. `function_id` is then 0."""
     comment: str = ""
     parent_id: int = 0
     """In a partition, the id of the parent's trigger from which this one was cloned."""

@@ -148,8 +148,6 @@ class CatalogNames:
                 return self._type(name)
             case "regcollation":
                 return self._collation(name)
-            case "regdictionary":
-                raise sql_error("0A000", "text search dictionaries are built in, and have no names")
             case "regnamespace":
                 return self._schema(_unqualified(name))
             case "regrole":

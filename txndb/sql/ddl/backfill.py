@@ -39,7 +39,7 @@ from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check
-from txndb.txn.api import KV, Txn
+from txndb.txn.api import KV, ReadView, Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
 
@@ -209,16 +209,18 @@ def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
     ]
 
 
-async def each_row(c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Any]) -> None:
+async def each_row(
+    c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Any], view: ReadView | None = None
+) -> None:
     """Call `await fn(rows)` for every batch of rows, including the transaction's own writes. The span stays locked, so
-    that no row can be inserted without its index entry (rule D7)."""
-    start, end = codec.primary.start, codec.primary.end
+    that no row can be inserted without its index entry (rule D7). A given `view` is read instead."""
+    start, end, view = codec.primary.start, codec.primary.end, view or c.txn
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
-    if pages is None or not c.txn.can_push_down(start, end):
-        async for batch in c.txn.scan(start, end):
+    if pages is None or not view.can_push_down(start, end):
+        async for batch in view.scan(start, end):
             await fn([codec.decode(value) for _, value in batch])
         return
-    async for batch in c.txn.scan(start, end, program=pages((), None)):
+    async for batch in view.scan(start, end, program=pages((), None)):
         for _, page in batch:
             await fn(codec.decode_page(page))
 

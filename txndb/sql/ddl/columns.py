@@ -253,9 +253,7 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
     """Rewrite the table's rows and indexes with `value` in the changed column, and return the new descriptor."""
     renewed = _retype_index_columns(c, _retyped(c, table, new))
-    primary, *others = (
-        replace(one, opclasses=classes_after(one, table, renewed)) for one in table.all_indexes
-    )
+    primary, *others = (replace(one, opclasses=classes_after(c, one, renewed)) for one in table.all_indexes)
     changed = await c.with_new_index_ids(replace(renewed, primary=primary, indexes=tuple(others)))
     convert = computing(c, table, {new.position: value})
     checks = [check for check in changed.checks if new.position in check.expression.own_columns]

@@ -182,14 +182,14 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     return "CREATE TABLE"
 
 
-def _stored_since(type_: SqlType) -> int:
+def stored_since(type_: SqlType) -> int:
     element = type_.oid if type_.is_vector else type_.element or type_.oid
     return 1 if element >= USER_TYPES else DEFINITIONS[element].stored_since
 
 
 def is_storable(type_: SqlType) -> bool:
     """Whether a column may have this type."""
-    return _stored_since(type_) > 0
+    return stored_since(type_) > 0
 
 
 def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
@@ -200,8 +200,8 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
     type_ = resolve_type_name(c.statement(), node)
     if not is_storable(type_):
         raise FeatureNotSupportedError(f"columns of type {type_} are not supported yet", position=node.pos)
-    if type_.element or _stored_since(type_) > 1:
-        c.needs(f"columns of type {type_.base}", node.pos, max(_stored_since(type_), Since.SCHEMA_OBJECTS))
+    if type_.element or stored_since(type_) > 1:
+        c.needs(f"columns of type {type_.base}", node.pos, max(stored_since(type_), Since.SCHEMA_OBJECTS))
     return type_.oid, type_.typmod, False
 
 

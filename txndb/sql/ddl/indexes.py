@@ -15,25 +15,28 @@ from txndb.sql.catalog.descriptors import (
     IndexDesc,
     TableDesc,
     collation_versions,
+    column_type,
 )
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values
+from txndb.sql.ddl.centroids import with_centroids
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import choose_name, is_storable
+from txndb.sql.ddl.create import choose_name, is_storable, stored_since
 from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, computing
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
+from txndb.sql.executor.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
-from txndb.sql.types import gin_keys
 from txndb.sql.types.core import UNKNOWN, SqlType, type_by_oid
+from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
 from txndb.versions import Since
 
 _ORDERED = re.compile(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
-    r"|inet|cidr|(var)?bit|jsonb|array|enum|range|record)(_pattern|_minmax)?_ops"
+    r"|inet|cidr|(var)?bit|jsonb|vector|array|enum|range|record)(_pattern|_minmax)?_ops"
 )
 _ALIKE = ({"text", "varchar", "bpchar", "citext"}, {"inet", "cidr"}, {"bit", "varbit"}, {"oid", "int4"})
 
@@ -58,6 +61,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
     if not later and table.stored_width > old.stored_width:  # before cluster version 5
         table = await rewrite_with_values(c, old, table, bind_index_columns(c, table, [index]))
+    index = await with_centroids(c, table, index, locking=not later)
     index = replace(index, id=await c.new_ids(1), valid=not later)
     if later:
         c.unbuilt.append((table.id, index.id))
@@ -70,6 +74,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     """Return an index's definition in a form that does not depend on the positions of its hidden columns."""
     names = [table.column_at(p).name for p in index.inputs]
+    index = replace(index, centroids=())
     return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="", collation_versions=())
 
 
@@ -78,43 +83,63 @@ def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
         c.needs("indexes with NULLS NOT DISTINCT", node.pos)
     if node.method == "btree":
         return
-    if node.method in ("gist", "spgist"):
+    if node.method == "spgist":
         raise FeatureNotSupportedError(f'access method "{node.method}" is not supported', position=node.pos)
     if node.method not in INDEX_METHODS:
         raise sql_error("42704", f'access method "{node.method}" does not exist')
-    c.needs(f"indexes USING {node.method}", node.pos)
+    is_new = node.method in ("gist", *VECTOR_METHODS)
+    c.needs(f"indexes USING {node.method}", node.pos, Since.INDEX_METHODS if is_new else Since.SCHEMA_OBJECTS)
     for asked, what in (
         (node.unique, "unique indexes"),
-        (node.include, "included columns"),
-        (node.method == "hash" and len(node.elements) > 1, "multicolumn indexes"),
+        (node.include and node.method != "gist", "included columns"),
+        (node.method in ("hash", *VECTOR_METHODS) and len(node.elements) > 1, "multicolumn indexes"),
         (any(e.descending or e.nulls for e in node.elements), "ASC/DESC and NULLS FIRST/LAST options"),
     ):
         if asked:
             raise FeatureNotSupportedError(f'access method "{node.method}" does not support {what}')
 
 
-def classes_after(index: IndexDesc, before: TableDesc, after: TableDesc) -> tuple[str, ...]:
+def classes_after(c: DdlContext, index: IndexDesc, table: TableDesc) -> tuple[str, ...]:
     """Return an index's operator classes after a column type change. Raise if it cannot index a new type."""
-    classes = []
-    for position, name in zip(index.columns, index.opclasses or ("",) * len(index.columns), strict=True):
-        default = gin_keys.classes_of(type_by_oid(before.column_at(position).type_oid))[0]
-        classes.append(_class_of("" if name == default else name, after.column_at(position), index.method))
-    return tuple(classes) if index.opclasses else ()
+    names = ["" if one.is_default else one.name for one in index.classes] or [""] * len(index.columns)
+    return _classes(c, "btree" if index.operators else index.method, names, table, index.columns)
 
 
-def _class_of(name: str, column: ColumnDesc, method: str) -> str:
-    """Resolve a column's operator class. Except for gin, every class uses the ordering of the type."""
-    type_ = type_by_oid(column.type_oid)
-    fitting = gin_keys.classes_of(type_)
-    if not compares(type_) or (method == "gin" and not (name or fitting[0])):
+def _classes(
+    c: DdlContext, method: str, names: Sequence[str], table: TableDesc, positions: Sequence[int]
+) -> tuple[str, ...]:
+    """Resolve the operator classes of columns. An index that is stored in the order of its columns has none."""
+    types = [column_type(table.column_at(position)) for position in positions]
+    found = [_class_of(name, type_, method) for name, type_ in zip(names, types, strict=True)]
+    if all(one is None or one.extension == "btree_gist" for one in found):
+        return ()
+    for one in filter(None, found):
+        c.needs(f'indexes with the operator class "{one.name}"', version=one.since)
+        if one.extension == "btree_gin" and not c.catalog.extension(c.info.database_id, one.extension):
+            message = f'data type {type_by_oid(one.type_oid)} has no operator class for access method "gin"'
+            raise sql_error("42704", message, hint="Name one, or run CREATE EXTENSION btree_gin.")
+    if method in VECTOR_METHODS and types[0].typmod < 0:
+        raise sql_error("22023", "column does not have dimensions")
+    if method in VECTOR_METHODS and types[0].typmod > DIMENSIONS_MAX:
         raise sql_error(
-            "42704", f'data type {type_} has no default operator class for access method "{method}"'
+            "54000", f"column cannot have more than {DIMENSIONS_MAX} dimensions for {method} index"
         )
-    if name and not (name in gin_keys.OPERATORS if method == "gin" else _ORDERED.fullmatch(name)):
+    return tuple(one.name for one in filter(None, found))
+
+
+def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
+    """Resolve a column's operator class. Those of btree, hash and brin all use the type's order, and give None."""
+    is_ordered = method in ("btree", "hash", "brin")
+    found = CLASSES.get((method, name)) if name else default_class(method, type_)
+    if not compares(type_) or not (name or found or is_ordered):
+        raise sql_error(
+            "42704", f'data type {type_.base} has no default operator class for access method "{method}"'
+        )
+    if name and not (_ORDERED.fullmatch(name) if is_ordered else found):
         raise sql_error("42704", f'operator class "{name}" does not exist for access method "{method}"')
-    if name and not (name in fitting if method == "gin" else _accepts(name.partition("_")[0], type_)):
-        raise sql_error("42804", f'operator class "{name}" does not accept data type {type_}')
-    return name or fitting[0]
+    if name and not (found.accepts(type_) if found else _accepts(name.partition("_")[0], type_)):
+        raise sql_error("42804", f'operator class "{name}" does not accept data type {type_.base}')
+    return found
 
 
 def _accepts(input_type: str, type_: SqlType) -> bool:
@@ -144,8 +169,7 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
     if node.include:
         c.needs("indexes with INCLUDE", node.pos)
     include = tuple(_column(table, name).position for name in node.include)
-    pairs = zip(node.elements, map(table.column_at, positions), strict=True)
-    classes = tuple(_class_of(element.opclass, column, node.method) for element, column in pairs)
+    classes = _classes(c, node.method, [element.opclass for element in node.elements], table, positions)
     return table, IndexDesc(
         0,
         node.name or choose_name(c, table.schema_id, [table.name, *names], "idx", set()),
@@ -161,7 +185,7 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
             if element.nulls is not None and (element.nulls == "FIRST") is not element.descending
         ),
         method=node.method,
-        opclasses=classes if node.method == "gin" else (),
+        opclasses=classes,
     )
 
 
@@ -206,6 +230,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
         made = replace(index, id=await c.new_ids(1), valid=True, collation_versions=())
+        made = await with_centroids(c, table, made)
         await backfill_index(c, table, made)
         c.discard(table, index)
         table = replace(table, indexes=tuple(made if i is index else i for i in table.indexes))
@@ -233,6 +258,8 @@ def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> t
     bound = bind_index_expression(c.statement(), table, expr, "index expressions")
     if not is_storable(bound.type) or bound.type.oid == UNKNOWN.oid:
         raise FeatureNotSupportedError(f"indexes over {bound.type} are not supported", position=element.pos)
+    if (since := stored_since(bound.type)) > Since.SCHEMA_OBJECTS:
+        c.needs(f"indexes over {bound.type.base}", element.pos, since)
     table, position = add_index_column(c, table, expr, bound, "index expressions")
     name = output_name(expr)
     return table, position, "expr" if name == "?column?" else name

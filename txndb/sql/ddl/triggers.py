@@ -16,6 +16,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_when
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
+from txndb.sql.functions.text_search import TRIGGER_FUNCTIONS
 from txndb.sql.optimizer.routine_bodies import bind_when
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
@@ -67,10 +68,11 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     old = next(
         (t for t in owner.triggers if t.name == node.name and node.or_replace and not t.constraint), None
     )
+    function = _function(c, node.function)
     made = TriggerDesc(
         old.id if old else await c.new_ids(1),
         node.name,
-        _function(c, node.function).id,
+        function.id if function else 0,
         node.timing,
         node.events,
         node.for_each_row,
@@ -81,13 +83,18 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
         new_table=dict(node.transitions).get("new", ""),
         constraint=node.constraint,
         deferral=node.deferral[:1].lower(),
+        built_in="" if function else node.function.name,
     )
     c.apply([with_trigger(owner, made)])
     return "CREATE TRIGGER"
 
 
-def _function(c: DdlContext, name: ast.Name) -> FunctionDesc:
+def _function(c: DdlContext, name: ast.Name) -> FunctionDesc | None:
+    """Return a trigger's function, or None if it is built in."""
     found = next((f for _, f in visible_functions(c.statement(), name.parts) if not f.inputs), None)
+    if name.name in TRIGGER_FUNCTIONS and found is None and name.schema in (None, "pg_catalog"):
+        c.needs(f"triggers with {name.name}", name.pos, Since.BUILT_IN_TRIGGERS)
+        return None
     if found is None:
         raise sql_error("42883", f"function {name}() does not exist")
     c.acl_checker.must_have(found, lists.EXECUTE)

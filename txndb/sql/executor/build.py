@@ -24,6 +24,7 @@ from txndb.sql.executor.codegen import (
     row_tuple,
 )
 from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_above
+from txndb.sql.executor.nearest import distance_keys
 from txndb.sql.executor.operators import base as ops
 from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
@@ -46,6 +47,7 @@ from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_r
 from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import table_codec
+from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
@@ -175,12 +177,19 @@ class Builder:
     def _sort(self, node: ph.SortRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
         exprs = _keyed([item.expr for item in node.items], sort_key)
-        keys = [self._keys(node.input, [expr]) for expr in exprs]
+        keys = [
+            self._sort_keys(node.input, item.expr, key) for item, key in zip(node.items, exprs, strict=True)
+        ]
         order = Order([(item.descending, item.nulls_first) for item in node.items])
         if node.presorted:
             presorted = self._keys(node.input, exprs[: node.presorted])
             return IncrementalSort(self.build(node.input), keys, order, wanted, presorted)
         return Sort(self.build(node.input), keys, order, wanted)
+
+    def _sort_keys(self, below: ph.Physical, expr: Expr, key: Expr) -> Batch:
+        if isinstance(expr, Call) and is_distance(expr):
+            return partial(distance_keys, expr.name, self._keys(below, expr.args))
+        return self._keys(below, [key])
 
     def _distinct(self, node: ph.DistinctRows) -> ops.Operator:
         return Distinct(self.build(node.input), self.group_keys(node.input, node.keys))

@@ -11,10 +11,12 @@ from msgspec.structs import replace
 from txndb.encoding.columns import columns_decoder
 from txndb.encoding.rows import is_plain, narrow_decoder, pays_to_skip
 from txndb.sql.executor.bounds import BoundsCode
-from txndb.sql.executor.codegen import Batch, Codegen, batch_filter, row_tuple
+from txndb.sql.executor.codegen import Batch, Codegen, batch_filter, batch_project, row_tuple
+from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator
 from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
+from txndb.sql.executor.operators.nearest_scan import NearestScan, VectorIndexScan
 from txndb.sql.executor.operators.scan import (
     FIRST_ROWS,
     ColumnScan,
@@ -24,13 +26,14 @@ from txndb.sql.executor.operators.scan import (
     ShortScan,
     SpanScan,
 )
-from txndb.sql.executor.pushdown import ROW_BYTES_MIN, Columns, Groups
+from txndb.sql.executor.pushdown import ROW_BYTES_MIN, Columns, Groups, Nearest
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import Program, can_express, make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import Expr, columns_of
+from txndb.sql.plan.expr import Col, Expr, columns_of
 from txndb.txn.api import Lock
 
 SHORT_SPANS_ROWS: Final = 2000
@@ -96,8 +99,11 @@ class ScanBuilder:
     def build(self) -> Operator:
         """Build a scan that is not the inner side of a lookup join."""
         table, node = self.table, self.node
+        if node.nearest is not None:
+            return self._nearest(node.nearest)
         if node.search is not None:
             inverted = next(one for one in table.inverted if one.id == node.search.index.id)
+            assert isinstance(inverted, InvertedCodec)
             value = row_tuple(self.gen(None), (node.search.value,))
             return InvertedScan(
                 table, inverted, node.search, value, self._fetcher(node.filters), self._whole()
@@ -111,6 +117,29 @@ class ScanBuilder:
             return ShortScan(self.span_scan(), self.is_short)
         by_column = self.reads_all and not (node.stops_early or self.has_short_spans)
         return (self._column_scan() if by_column else None) or self.span_scan()
+
+    def _nearest(self, search: ph.NearestSearch) -> Operator:
+        table, node = self.table, self.node
+        values = row_tuple(self.gen(None), (search.query, *search.limit))
+        rest = replace(node, nearest=replace(search, index=None) if search.index else None)
+        otherwise = ScanBuilder(table, rest, self.param_count).build()
+        if search.index is not None:
+            index = next(one for one in table.inverted if one.id == search.index.id)
+            program = make_program(
+                table, self.index, {}, (), self.gen(None), Nearest(0, search.operator, True)
+            )
+            assert isinstance(index, VectorCodec) and program is not None
+            vectors = batch_project(self.gen(node), (search.vector,))
+            fetcher = self._fetcher(node.filters)
+            return VectorIndexScan(values, index, table.primary.prefix, program, fetcher, vectors, otherwise)
+        if not (self.reads_all and self.index.primary and isinstance(search.vector, Col)):
+            return otherwise
+        asked = Nearest(node.layout[search.vector.id], search.operator)
+        program = make_program(table, self.index, node.layout, node.filters, self.gen(None), asked)
+        if program is None:
+            return otherwise
+        bounds = BoundsCode(self.index, node.bounds, self.gen(None))
+        return NearestScan(values, bounds, program, self._decoder(self.index), otherwise)
 
     def _column_scan(self) -> ColumnScan | None:
         table, node, index = self.table, self.node, self.index

@@ -2,6 +2,9 @@
 
 Key = index prefix + eight bytes of BLAKE2b over the column's place and the term + what follows the prefix in the row's
 own key. So the entries of a term are in the order of the table, and their values say nothing.
+
+The term of a range (`txndb.sql.types.range_keys`) is searched by its order, so it is not hashed. It follows the
+column's place, and the entry's value is the rest of the row's key.
 """
 
 from __future__ import annotations
@@ -10,11 +13,12 @@ from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
-from txndb.encoding.keys import encode_bytes, index_prefix
+from txndb.encoding.keys import encode_bytes, encode_int, index_prefix, prefix_end
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
-from txndb.sql.types import gin_keys
+from txndb.sql.types import gin_keys, range_keys
 from txndb.sql.types.core import type_by_oid
+from txndb.txn.api import Span
 
 PRESENT: Final = b"\x01"
 
@@ -31,12 +35,10 @@ class InvertedCodec:
         self._key_of = key_of
         self._skipped = len(index_prefix(table.id, table.primary.id))
         self._types = [type_by_oid(table.column_at(position).type_oid) for position in index.columns]
-        for name, type_ in zip(index.opclasses, self._types, strict=True):
-            if name not in gin_keys.classes_of(type_):  # also when a column is to have another type
-                raise sql_error("42804", f'operator class "{name}" does not accept data type {type_}')
+        self._families = [one.family for one in index.classes]
         if any(column_type(table.column_at(position)).is_nondeterministic for position in index.columns):
             raise sql_error("0A000", "nondeterministic collations are not supported for inverted indexes")
-        self._terms = list(map(gin_keys.terms_of, index.opclasses, self._types))
+        self._terms = list(map(gin_keys.terms_of, self._families, self._types))
 
     def _start(self, place: int, term: bytes) -> bytes:
         return self._prefix + encode_bytes(blake2b(b"%d:%b" % (place, term), digest_size=8).digest())
@@ -46,14 +48,25 @@ class InvertedCodec:
         if self.index.where >= 0 and row[self.index.where] is not True:
             return {}
         own = self._key_of(row)[self._skipped :]
-        return {
-            self._start(place, term) + own: PRESENT
-            for place, position in enumerate(self.index.columns)
-            if row[position] is not None
-            for term in dict.fromkeys(self._terms[place](row[position]))
-        }
+        made = {}
+        for place, position in enumerate(self.index.columns):
+            if (value := row[position]) is not None and self.holds_ranges(place):
+                made[self._prefix + encode_int(place) + range_keys.term(value) + own] = own
+            elif value is not None:
+                made |= {
+                    self._start(place, t) + own: PRESENT for t in dict.fromkeys(self._terms[place](value))
+                }
+        return made
+
+    def holds_ranges(self, place: int) -> bool:
+        return self._families[place] == "range"
+
+    def spans(self, place: int, operator: str, value: Any) -> list[Span] | None:
+        """Return the spans of the entries that may meet a condition on a range, or None if any row may."""
+        found, start = range_keys.bounds(operator, value), self._prefix + encode_int(place)
+        return found and [(start + first, prefix_end(start + last)) for first, last in found]
 
     def starts(self, place: int, operator: str, value: Any) -> list[list[bytes]]:
         """The alternatives of a condition, each term as what its keys begin with."""
-        found = gin_keys.alternatives(self.index.opclasses[place], self._types[place], operator, value)
+        found = gin_keys.alternatives(self._families[place], self._types[place], operator, value)
         return [[self._start(place, term) for term in dict.fromkeys(one)] for one in found]

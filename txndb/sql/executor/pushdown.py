@@ -24,6 +24,7 @@ from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
 from txndb.sql import types
 from txndb.sql.executor.accumulate import initial_source, step_lines
 from txndb.sql.executor.codegen import Codegen
+from txndb.sql.executor.nearest import NearestRows
 from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate, Call, Expr, walk
 from txndb.sql.types import group_key
@@ -70,6 +71,20 @@ class Groups(msgspec.Struct, frozen=True):
         """Serialize this request for a program."""
         aggregates = [[a.name, *(write(arg) for arg in a.args)] for a in self.aggregates]
         return ["groups", [write(key) for key in self.keys], aggregates]
+
+
+class Nearest(msgspec.Struct, frozen=True):
+    """Asks the leaseholder for the rows whose vector at `slot` is nearest to a given one. That vector and the number
+    of rows are the program's last two parameters. Since cluster version 8."""
+
+    slot: int
+    operator: str
+    of_codes: bool = False
+    """Whether the rows are the entries of a vector index."""
+
+    def write(self, write: Write) -> list[Any]:
+        """Serialize this request for a program."""
+        return ["nearest", self.slot, self.operator, self.of_codes]
 
 
 def can_aggregate_partially(keys: Sequence[Expr], aggregates: Sequence[Aggregate]) -> bool:
@@ -135,6 +150,8 @@ def compile_reducer(
     source = _Source(kinds, missing)
     if form == "groups":
         lines = _groups_lines(source, conditions, keys, calls)
+    elif form == "nearest":
+        lines = _nearest_lines(source, conditions, Nearest(*rest))
     else:
         lines = (
             _rows_lines(source, conditions) if form == "rows" else _columns_lines(source, conditions, *rest)
@@ -211,6 +228,15 @@ def _rows_lines(source: _Source, conditions: list[Expr]) -> list[str]:
         f"        size += max(len(found), {ROW_BYTES_MIN} * count_rows(found))",
         "    return size",
         "def answer(): return join_pages(pages)",
+    ]
+
+
+def _nearest_lines(source: _Source, conditions: list[Expr], asked: Nearest) -> list[str]:
+    mask, bind = source.mask(conditions) if conditions else "None", source.gen.bind
+    return [
+        f"nearest = {bind(NearestRows)}({bind(asked.operator)}, p[-2], p[-1], {bind(asked.of_codes)})",
+        f"def take(page, decoded): return nearest.take(page, {source.columns([asked.slot])}[0], {mask})",
+        "answer = nearest.page",
     ]
 
 

@@ -28,6 +28,8 @@ class TriggerEvent(NamedTuple):
     old: Record | None = None
     new_rows: Sequence[Record] = ()
     old_rows: Sequence[Record] = ()
+    assigned: tuple[int, ...] = ()
+    """The positions of the columns that an UPDATE sets."""
 
 
 class ActiveCalls(Protocol):

@@ -5,6 +5,7 @@
 | filter | the rows that pass |
 | rows | a page of them at once, as one array without keys (`txndb.encoding.rows.join_rows`) |
 | columns | their number, and a list for each column that the gateway reads |
+| nearest | the rows that are nearest to a vector (`nearest`) |
 | groups | the groups found in a page, with the states of their aggregates (`pushdown`) |
 
 A program is msgspec-encoded: the row's kinds and missing-values, the conditions as nested arrays with columns by slot,
@@ -34,8 +35,9 @@ from txndb.sql import types
 from txndb.sql.binder.coerce import relabel
 from txndb.sql.bridge import uninterruptible
 from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, row_tuple
-from txndb.sql.executor.pushdown import Columns, Groups, Rows, compile_reducer
+from txndb.sql.executor.pushdown import Columns, Groups, Nearest, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.executor.vector_index import ENTRY_KINDS
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -51,7 +53,7 @@ from txndb.sql.plan.expr import (
     Param,
     walk,
 )
-from txndb.sql.types.core import BOOL, TEXT, type_by_oid
+from txndb.sql.types.core import BOOL, HSTORE, TEXT, VECTOR, type_by_oid
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.versions import Since
@@ -69,6 +71,7 @@ PROGRAM_DEPTH_MAX: Final = 40
 _PLAIN_KINDS: Final = ("int", "bool", "str", "bytes", "uuid", "decimal", "float")
 _FUNCTIONS: Final = ("abs", "date_part", "date_trunc", "extract", "length", "lower", "substring", "upper")
 """The functions that leaseholders evaluate. They are quick, and their results are not much larger than their input."""
+_SINCE: Final[dict[type, int]] = {Columns: Since.COLUMN_PUSHDOWN, Nearest: Since.NEAREST_PUSHDOWN}
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -80,11 +83,11 @@ class NotExpressible(Exception):
 class Program(msgspec.Struct, frozen=True):
     """Calling this makes the bytes of a program. If it reduces rows, it needs the cluster version `since`."""
 
-    encode: Callable[[Sequence[Any], Any], bytes]
+    encode: Callable[..., bytes]
     since: int
 
-    def __call__(self, p: Sequence[Any], ctx: Any) -> bytes:
-        return self.encode(p, ctx)
+    def __call__(self, p: Sequence[Any], ctx: Any, *last: Any) -> bytes:
+        return self.encode(p, ctx, *last)
 
 
 def can_express(expr: Expr, layout: dict[int, int]) -> bool:
@@ -104,7 +107,7 @@ def make_program(
     layout: dict[int, int],
     filters: Sequence[Expr],
     gen: Codegen,
-    answer: Rows | Columns | Groups | None = None,
+    answer: Rows | Columns | Groups | Nearest | None = None,
 ) -> Program | None:
     """Return the program for filters over the index's entries, or None if they cannot be pushed down.
 
@@ -113,25 +116,28 @@ def make_program(
     grouped = (*answer.keys, *answer.aggregates) if isinstance(answer, Groups) else ()
     if not _is_small([*filters, *grouped]):
         return None
-    writer = _Writer(layout, extended=isinstance(answer, Columns | Groups))
+    writer = _Writer(layout, extended=isinstance(answer, Columns | Groups | Nearest))
     values = writer.values
     try:
         conditions = list(map(writer.write, filters))
         answered = [] if answer is None else [answer.write(writer.write)]
     except NotExpressible:
         return None
-    if index.primary:
+    kinds: Sequence[str]
+    if isinstance(answer, Nearest) and answer.of_codes:
+        kinds, missing = ENTRY_KINDS, []
+    elif index.primary:
         kinds, missing = table.kinds, [_plain(v) for v in table.missing]
     else:
         kinds, missing = tuple(table.kinds[p] for p in index.stored), []
     shape = _encode([kinds, missing, conditions, *answered])
     parameters = row_tuple(gen, values)
-    value_kinds = [v.type.kind for v in values]
+    value_kinds = [v.type.kind for v in values] + ["bytes", "int"] * isinstance(answer, Nearest)
     forms = any(v.type.has_forms for v in values)
     cache: dict[Any, bytes] = {}
 
-    def program(p: Sequence[Any], ctx: Any) -> bytes:
-        given = parameters((), p, ctx)
+    def program(p: Sequence[Any], ctx: Any, *last: Any) -> bytes:
+        given = parameters((), p, ctx) + last
         key = repr(given) if forms else given
         found = cache.get(key)
         if found is None:
@@ -141,7 +147,7 @@ def make_program(
             cache[key] = found
         return found
 
-    return Program(program, Since.COLUMN_PUSHDOWN if isinstance(answer, Columns) else writer.since)
+    return Program(program, _SINCE.get(type(answer), writer.since))
 
 
 def _is_small(exprs: list[Expr]) -> bool:
@@ -185,6 +191,12 @@ def _uses_collation(expr: Expr) -> bool:
     return any(arg.type.is_nondeterministic or (orders and arg.type.ordering) for arg in expr.children())
 
 
+def _may_be_unknown(expr: Expr) -> bool:
+    """Whether a leaseholder may be too old for an operation. It knows the types of the columns that it stores."""
+    newer = [one for one in (expr, *expr.children()) if one.type.oid in (HSTORE.oid, VECTOR.oid)]
+    return bool(newer and expr.children()) and not any(isinstance(one, Col) for one in newer)
+
+
 class _Writer:
     """Serializes expressions. With `extended` it may use the nodes of cluster version 6, and values that can fail."""
 
@@ -195,7 +207,7 @@ class _Writer:
 
     def write(self, expr: Expr) -> Any:
         """Return the nested arrays of an expression, or raise `NotExpressible`."""
-        if _uses_collation(expr):
+        if _uses_collation(expr) or (_may_be_unknown(expr) and not _is_free(expr)):
             raise NotExpressible
         is_cast = isinstance(expr, Call) and expr.cast and _is_free(expr)
         if isinstance(expr, Const | Param) or is_cast or (self._extended and is_invariant(expr)):

@@ -29,6 +29,7 @@ from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
 from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
 from txndb.sql.executor.inverted import InvertedCodec
+from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.access_paths import stored_positions
 from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
@@ -194,11 +195,18 @@ class TableCodec:
         )
         self.key_of = self.primary.unique_key
         self._primary_keys: dict[int, Callable[[Sequence[Row]], list[bytes]]] = {}
-        self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.opclasses)
+        self.inverted = tuple(
+            (VectorCodec if i.of_vectors else InvertedCodec)(table, i, self.key_of)
+            for i in table.indexes
+            if i.opclasses
+        )
         self.index_values = tuple(
             IndexValues(table, i, self.key_of) for i in table.indexes if virtual_inputs(table, i)
         )
-        self.derived: tuple[InvertedCodec | IndexValues, ...] = (*self.inverted, *self.index_values)
+        self.derived: tuple[InvertedCodec | VectorCodec | IndexValues, ...] = (
+            *self.inverted,
+            *self.index_values,
+        )
         """The codecs of what is stored for a row besides itself and the entries of `secondary`."""
 
     def entry(self, codec: IndexCodec, row: Sequence[Any]) -> tuple[bytes, bytes]:

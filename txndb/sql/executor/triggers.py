@@ -69,7 +69,7 @@ class Triggers:
         rows: bool = True,
     ) -> None:
         self._routines = routines_of(x.env)
-        self._table, self._event = table, event
+        self._table, self._event, self._assigned = table, event, tuple(assigned)
         if x.changed is None:
             x.changed = []  # so that the end-of-statement checks run
         if x.work.triggers is None:
@@ -109,7 +109,7 @@ class Triggers:
     ) -> Iterator[TriggerEvent]:
         rows = self._transitions()
         for trigger in triggers:
-            firing = TriggerEvent(trigger, self._table, self._event, new, old, *rows)
+            firing = TriggerEvent(trigger, self._table, self._event, new, old, *rows, self._assigned)
             if trigger.when is None or self._routines.holds(firing):
                 yield firing
 

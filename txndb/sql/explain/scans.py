@@ -108,21 +108,25 @@ class ScanDescriber:
         positions = {col.id: column.position for col, column in zip(scan.columns, table.columns, strict=True)}
         self.name_columns(table, alias, positions)
         is_primary = scan.index.id == table.primary.id
+        index = (scan.nearest and scan.nearest.index) or scan.index
         if source := scan.search or scan.combination:
             node = self.on_table("Bitmap Heap Scan", table, alias)
             node.attach(self._bitmap(scan, source, scan.startup_cost), "Outer")
-        elif is_primary and scan.bounds == ph.Bounds() and not scan.for_order:
+        elif index is scan.index and is_primary and scan.bounds == ph.Bounds() and not scan.for_order:
             node = self.on_table("Seq Scan", table, alias)
         else:
             node = self.on_table(
                 "Index Only Scan" if scan.covering and not is_primary else "Index Scan", table, alias
             )
-            using = f"{' Backward' * scan.reverse} using {quote_ident(scan.index.name)}"
+            using = f"{' Backward' * scan.reverse} using {quote_ident(index.name)}"
             node.title = node.type + using + node.title.removeprefix(node.type)
             direction = "Backward" if scan.reverse else "Forward"
-            node.properties = {"Scan Direction": direction, "Index Name": scan.index.name} | node.properties
+            node.properties = {"Scan Direction": direction, "Index Name": index.name} | node.properties
             node.details = self._bounds(scan, scan.index, scan.bounds)
         bare = self.bare_columns(scan)
+        if search := scan.nearest:
+            vector, query = self._printer.text(search.vector, bare), self._value(search.query)
+            node.details["Order By" if search.index else "Nearest"] = f"({vector} {search.operator} {query})"
         node.details["Filter"] = conjunction(self._printer.text(one, bare) for one in scan.filters)
         node.details["Scan Limit"] = " + ".join(self._printer.texts(scan.limit))
         if scan.lock:

@@ -110,6 +110,8 @@ class Function(Builtin):
     """As in pg_proc. The registry raises it to what `needs` implies."""
     never_null: bool = False
     """The result is not NULL unless an argument is, so compiled code need not test it."""
+    is_slow: bool = False
+    """A call may take many milliseconds. It has yield points, so its statement must run bridged."""
 
 
 @dataclass(frozen=True, slots=True)

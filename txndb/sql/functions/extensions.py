@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.sql.functions import embeddings, hstore, passwords, unaccent
 from txndb.sql.functions.bytea import digest
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
 from txndb.sql.functions.string import as_rows
@@ -113,6 +114,8 @@ def _pgcrypto() -> Iterator[Builtin]:
         "hmac", (TEXT,) * 3, BYTEA, lambda text, key, name: _hmac(text.encode(), key.encode(), name)
     )
     yield Function("gen_random_bytes", (INT4,), BYTEA, _random_bytes, needs="rand")
+    yield Function("crypt", (TEXT, TEXT), TEXT, passwords.crypt, is_slow=True)
+    yield Function("gen_salt", (TEXT, INT4), TEXT, passwords.make_salt, optional=1, needs="rand")
 
 
 def _uuid_v1(ctx: EvalContext) -> bytes:
@@ -169,6 +172,7 @@ STATEMENTS: Final = Extension(
     since=Since.STATISTICS,
     trusted=False,
 )
+_added: Final = partial(Extension, since=Since.EXTENSION_TYPES)
 _AVAILABLE: Final = (
     PLPGSQL,
     STATEMENTS,
@@ -190,11 +194,25 @@ _AVAILABLE: Final = (
         ("1.2", "1.3", "1.4", "1.5", "1.6", "1.7"),
         "support for indexing common datatypes in GiST",
     ),
+    _added("btree_gin", 13570, ("1.0", "1.1", "1.2", "1.3"), "support for indexing common datatypes in GIN"),
+    _added(
+        "hstore",
+        13571,
+        ("1.4", "1.5", "1.6", "1.7", "1.8"),
+        "data type for storing sets of (key, value) pairs",
+        hstore.members,
+    ),
+    _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
+    _added(
+        "vector",
+        13573,
+        ("0.5.0", "0.5.1", "0.6.0", "0.6.1", "0.6.2", "0.7.0", "0.7.1", "0.7.2", "0.7.3", "0.7.4", "0.8.0"),
+        "vector data type and ivfflat and hnsw access methods",
+        embeddings.members,
+    ),
 )
 EXTENSIONS: Final = {one.name: one for one in _AVAILABLE}
 EXTENSIONS_BY_ID: Final = {one.id: one for one in _AVAILABLE}
-CLASS_EXTENSIONS: Final = {"gin_trgm_ops": "pg_trgm"}
-"""The extension of each operator class that belongs to one."""
 BUILTINS: Final[tuple[Builtin, ...]] = (
     *(replace(member, extension=one.name) for one in _AVAILABLE for member in one.members()),
     Function("gen_random_uuid", (), UUID, _uuid_v4, needs="rand"),

@@ -13,12 +13,14 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Types
+from txndb.sql.types import hstore
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     BOOL,
     DATE,
     FLOAT4,
     FLOAT8,
+    HSTORE,
     INT2,
     INT4,
     INT8,
@@ -35,7 +37,7 @@ from txndb.sql.types.textio import text_formatter
 
 Writer = Callable[[Any], str]
 Finish = Callable[[str], str]
-_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\Z", re.ASCII)
+JSON_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\Z", re.ASCII)
 _STAMP: Final = re.compile(r"(\S+) ([0-9:.]+)([+-][0-9]{2})?(:[0-9]{2})?(.*)\Z", re.ASCII)
 
 
@@ -46,6 +48,8 @@ def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
         return lambda value: "true" if value else "false"
     if oid in (JSON.oid, JSONB.oid):
         return str
+    if oid == HSTORE.oid:
+        return hstore.to_json
     if sql_type.kind == "record":
         return lambda value: write_row(value, ctx, ",")
     element = element_of(sql_type)
@@ -62,7 +66,7 @@ def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
 
 
 def _number(text: str) -> str:
-    return text if _NUMBER.match(text) else f'"{text}"'
+    return text if JSON_NUMBER.match(text) else f'"{text}"'
 
 
 def _iso(text: str) -> str:

@@ -75,10 +75,20 @@ def _bind_types(overload: B, actual: Types) -> B:
     return replace(overload, arg_types=arg_types, result=concrete(overload.result.oid, element))
 
 
+def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
+    """The members of extensions work without being installed, so they must not make other calls ambiguous."""
+    try:
+        return choose(candidates, oids)
+    except AmbiguousError:
+        if found := choose([one for one in candidates if one.extension not in ("hstore", "vector")], oids):
+            return found
+        raise
+
+
 def _choose(name: str, actual: Types, overloads: Sequence[B]) -> B:
     candidates, oids = _candidates(overloads, len(actual)), tuple(t.oid for t in actual)
     try:
-        found = next((one for one in candidates if one.args == oids), None) or choose(candidates, oids)
+        found = next((one for one in candidates if one.args == oids), None) or _best(candidates, oids)
     except AmbiguousError:
         raise not_unique(name, actual) from None
     if found is None:
@@ -188,7 +198,7 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
         # A remainder must not be taken for pg_trgm's operator.
         if name == "%" and len(oids) == 2 and not known:
             raise AmbiguousError
-        found = next((one for one in candidates if one.args == exact), None) or choose(candidates, oids)
+        found = next((one for one in candidates if one.args == exact), None) or _best(candidates, oids)
     except AmbiguousError:
         hint = f"Could not choose a best candidate operator. {_ADD_CASTS}"
         raise sql_error("42725", f"operator is not unique: {_infix(name, left, right)}", hint=hint) from None

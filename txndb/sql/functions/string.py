@@ -123,6 +123,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("chr", (INT4,), TEXT, strings.character),
     Function("to_hex", (INT4,), TEXT, strings.to_hex4),
     Function("to_hex", (INT8,), TEXT, strings.to_hex8),
+    Function("is_normalized", (TEXT, TEXT), BOOL, lambda v, *form: _normalize(v, *form) == v, optional=1),
     Function("normalize", (TEXT, TEXT), TEXT, _normalize, optional=1),
     Function("unistr", (TEXT,), TEXT, identifiers.unistr),
     Function(

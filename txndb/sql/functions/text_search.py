@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, Types, swapped
+from txndb.sql.functions.headlines import headline
 from txndb.sql.types.core import (
     BOOL,
     CHAR_INTERNAL,
@@ -17,6 +19,7 @@ from txndb.sql.types.core import (
     REGCONFIG,
     TEXT,
     TEXT_ARRAY,
+    TRIGGER,
     TSQUERY,
     TSVECTOR,
     SqlType,
@@ -65,6 +68,17 @@ def _jsonb_to_vector(oid: int, value: str, wanted: str = '"string"') -> str:
     )
 
 
+def _jsonb_headline(oid: int, value: str, query: str, options: str = "") -> str:
+    def mark(item: Any) -> Any:
+        if type(item) is dict:
+            return {key: mark(one) for key, one in item.items()}
+        if type(item) is list:
+            return list(map(mark, item))
+        return headline(oid, item, query, options) if type(item) is str else item
+
+    return dump(mark(load(value)))
+
+
 def _default_config(fn: Implementation) -> Implementation:
     return lambda ctx, *args: fn(words.configuration(ctx.search_configuration), *args)
 
@@ -81,6 +95,11 @@ def _configured(name: str, args: Types, result: SqlType, fn: Implementation) -> 
     """Declare a function whose first argument, the configuration, defaults to the session's."""
     yield Function(name, (REGCONFIG, *args), result, fn)
     yield Function(name, args, result, _default_config(fn), needs="session")
+
+
+def _headlines(document: SqlType, fn: Implementation) -> Iterator[Function]:
+    for one in _configured("ts_headline", (document, TSQUERY, TEXT), document, fn):
+        yield replace(one, optional=1, is_slow=True)
 
 
 def _ranking(name: str, fn: Implementation) -> Iterator[Function]:
@@ -100,7 +119,13 @@ def _filter(vector: str, weights: list[Any]) -> str:
     return vectors.of_weights(vector, elements(weights))
 
 
+def _outside_trigger() -> None:
+    raise sql_error("0A000", "trigger functions can only be called as triggers")
+
+
+TRIGGER_FUNCTIONS: Final = ("tsvector_update_trigger", "tsvector_update_trigger_column")
 BUILTINS: Final[tuple[Builtin, ...]] = (
+    *(Function(name, (), TRIGGER, _outside_trigger, volatility="v") for name in TRIGGER_FUNCTIONS),
     Operator("@@", (TSVECTOR, TSQUERY), BOOL, matching.matches),
     Operator("@@", (TSQUERY, TSVECTOR), BOOL, swapped(matching.matches)),
     Operator("@@", (TEXT, TSQUERY), BOOL, _default_config(_text_matches), needs="session"),
@@ -120,6 +145,8 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     *_configured("plainto_tsquery", (TEXT,), TSQUERY, words.plain_query),
     *_configured("phraseto_tsquery", (TEXT,), TSQUERY, words.phrase_query),
     *_configured("websearch_to_tsquery", (TEXT,), TSQUERY, words.web_query),
+    *_headlines(TEXT, headline),
+    *_headlines(JSONB, _jsonb_headline),
     *_ranking("ts_rank", matching.rank),
     *_ranking("ts_rank_cd", matching.rank_by_covers),
     Function("tsquery_phrase", (TSQUERY, TSQUERY, INT4), TSQUERY, _phrase, optional=1),

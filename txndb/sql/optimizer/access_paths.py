@@ -17,15 +17,17 @@ from txndb.sql.optimizer.conditions import may_fail
 from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted
 from txndb.sql.optimizer.index_bounds import IndexMatch, match_index, provided_order
 from txndb.sql.optimizer.index_expressions import inverted_searches, is_implied, predicate_of, wants_constants
+from txndb.sql.optimizer.nearest import vector_index
 from txndb.sql.optimizer.properties import by_position, constant_columns, ids_of
 from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder
-from txndb.sql.optimizer.sorting import cost_with_sort
+from txndb.sql.optimizer.sorting import LIMIT_DEFAULT, cost_with_sort
 from txndb.sql.plan.expr import Col, Expr, Or, columns_of, conjuncts
 from txndb.sql.plan.logical import Scan
-from txndb.sql.plan.physical import Bounds, IndexCombination, IndexRange, IndexScan
+from txndb.sql.plan.physical import Bounds, IndexCombination, IndexRange, IndexScan, NearestSearch
 
 SKIPPED_VALUES_MAX: Final = 1000.0
 UNION_BRANCHES_MAX: Final = 64
+VECTOR_INDEX_SHARE_MIN: Final = 0.03
 
 Member = tuple[float, IndexRange | IndexCombination]
 """A source of primary keys, after its cost."""
@@ -71,9 +73,29 @@ class AccessPaths:
             self._context.has_choices |= len(paths) > 1
         ordered = [path for path in paths if path.ordering]
         best = min(ordered or paths, key=lambda path: cost_with_sort(self._context, path, wanted))
+        if wanted.nearest and not self._single:
+            best = self._nearest(best, wanted.nearest)
         if self._scan.expressions and wants_constants(self._scan):
             best = replace(best, wants_constants=True)
         return replace(best, stops_early=True) if wanted.fraction < 0.5 else best
+
+    def _nearest(self, best: IndexScan, search: NearestSearch) -> IndexScan:
+        """Use a vector index unless the filters are so selective that the exact search of their rows is better."""
+        index = vector_index(self._scan, self._filters, search)
+        if index is None or self._context.penalty("indexscan"):
+            return replace(best, nearest=search)
+        implied = predicate_of(self._scan, index)
+        others = [one for one in self._filters if one not in implied]
+        self._context.has_choices |= bool(others)
+        share = self._estimator.of(others, self._finder)
+        if share < VECTOR_INDEX_SHARE_MIN and not self._context.penalty("seqscan"):
+            return replace(best, nearest=search)
+        cost = 2 * costs.REQUEST + self.table_rows * costs.ENTRY / 10
+        rows, search = min(self._rows, LIMIT_DEFAULT), replace(search, index=index)
+        primary = self._scan.table.primary
+        return self._node(
+            primary, self._filters, rows, cost, rows * costs.FETCH, bounds=Bounds(), nearest=search
+        )
 
     def lookup(self, conditions: Sequence[Expr]) -> tuple[IndexScan, tuple[Expr, ...]] | None:
         """Return the cheapest path for one outer row of a join, and the join conditions that it leaves to check."""

@@ -92,7 +92,7 @@ def _plan_child(context: PlanContext, scan: Scan, member: Scan, wanted: Wanted) 
         wait_policy=scan.wait_policy,
         expressions=tuple((col, fold(expr)) for col, expr in member.expressions),
     )
-    below = AccessPaths(context, member).best(wanted)
+    below = AccessPaths(context, member).best(replace(wanted, nearest=None) if later else wanted)
     cells = _cells(scan, needed)
     cells[-2] = Const(oid.type, member.table.id)
     if stored.id in needed:

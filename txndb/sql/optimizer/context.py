@@ -16,7 +16,7 @@ from txndb.sql.optimizer.selectivity import Estimator
 from txndb.sql.optimizer.values import Values
 from txndb.sql.plan.expr import OUTER_PARAM, Col
 from txndb.sql.plan.logical import Logical
-from txndb.sql.plan.physical import Physical, ProjectRows
+from txndb.sql.plan.physical import NearestSearch, Physical, ProjectRows
 from txndb.sql.types import EvalContext
 
 Order = tuple[tuple[int, bool], ...]
@@ -29,6 +29,8 @@ class Wanted(msgspec.Struct, frozen=True):
 
     order: Order = ()
     fraction: float = 1.0
+    nearest: NearestSearch | None = None
+    """This is only asked of a scan."""
 
     def cost_of(self, plan: Physical) -> float:
         """Return the cost of reading the wanted fraction."""

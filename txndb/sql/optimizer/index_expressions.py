@@ -22,7 +22,7 @@ from txndb.sql.plan.expr import (
 )
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import InvertedSearch
-from txndb.sql.types import gin_keys
+from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS
 
 
 def predicate_of(scan: Scan, index: IndexDesc) -> list[Expr]:
@@ -57,16 +57,26 @@ def inverted_searches(scan: Scan, filters: Sequence[Expr]) -> Iterator[tuple[Inv
                 column = finder.column(side)
                 if column in key and not columns_of(value) and not is_volatile(value):
                     place = key.index(column)
-                    if operator in gin_keys.OPERATORS[index.opclasses[place]]:
+                    found = index.classes[place]
+                    if operator in found.operators and (
+                        found.family != "scalar" or _is_alike(column, side, value)
+                    ):
                         yield InvertedSearch(index, place, operator, value), condition
+
+
+def _is_alike(*exprs: Expr) -> bool:
+    """Whether equal values of these expressions have the same key encoding."""
+    oids = {expr.type.oid for expr in exprs}
+    is_one_type = len(oids) == 1 or oids <= INTEGER_OIDS or oids <= TEXT_OIDS
+    return is_one_type and not any(expr.type.is_nondeterministic for expr in exprs)
 
 
 def _operator_forms(one: Expr) -> Iterator[tuple[Expr, str, Expr]]:
     """Yield a binary operator as (left, operator, right), and also commuted if possible."""
     if isinstance(one, Call) and one.operator and len(one.args) == 2:
         yield one.args[0], one.name, one.args[1]
-        if one.name in ("<@", "&&", "@@"):
-            yield one.args[1], "@>" if one.name == "<@" else one.name, one.args[0]
+        if one.name in ("<@", "@>", "&&", "@@", "=", "-|-"):
+            yield one.args[1], {"<@": "@>", "@>": "<@"}.get(one.name, one.name), one.args[0]
 
 
 def wants_constants(scan: Scan) -> bool:

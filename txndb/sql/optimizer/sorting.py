@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from txndb.sql.binder.calls import has_side_effects
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, Order, PlanContext, Wanted, above
+from txndb.sql.optimizer.nearest import nearest_search
 from txndb.sql.optimizer.properties import has_own_order
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
@@ -108,6 +109,8 @@ def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wa
     inner = Wanted(wanted.order if has_own_order(node.input) else (), count / rows * wanted.fraction)
     below = choose(node.input, inner)
     if node.limit is not None and not any(map(is_volatile, bounds)):  # each operator evaluates them again
+        if isinstance(sort := node.input, lo.Sort) and (search := nearest_search(sort, bounds)):
+            below = sort_rows(context, choose(sort.input, Wanted(nearest=search)), sort.items, inner.fraction)
         below = push_limit(below, bounds)
     estimates = {"rows": count, "cost": costs.for_fraction(below.startup_cost, below.cost, count / rows)}
     # Project only the rows that are returned, unless side effects must also happen for those that OFFSET skips.

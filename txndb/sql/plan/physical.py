@@ -103,6 +103,17 @@ class InvertedSearch(msgspec.Struct, frozen=True):
     value: Expr
 
 
+class NearestSearch(msgspec.Struct, frozen=True, eq=False):
+    """Only the rows whose `vector` is nearest to `query` are needed, as many as the sum of `limit`. The search is exact
+    unless it has an index."""
+
+    operator: str
+    vector: Expr
+    query: Expr
+    limit: tuple[Expr, ...]
+    index: IndexDesc | None = None
+
+
 class IndexRange(msgspec.Struct, frozen=True):
     """The rows that have an entry within the bounds of an index, which may be the primary one."""
 
@@ -147,6 +158,8 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """An inverted-index search that finds the candidate rows in place of a full scan."""
     combination: IndexCombination | None = None
     """Finds the candidate rows in place of a full scan, in no stated order. `filters` has all of the conditions."""
+    nearest: NearestSearch | None = None
+    """Lets the scan leave out rows that a sort by distance would cut off."""
     stops_early: bool = False
     """Whether a consumer is expected to stop after a few rows, so that the scan begins with small requests."""
     wants_constants: bool = False

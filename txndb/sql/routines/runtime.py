@@ -34,6 +34,7 @@ from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_langu
 from txndb.sql.optimizer.rules import rewrite
 from txndb.sql.parse.routinetree import Do
 from txndb.sql.plan.expr import OUTER_PARAM, columns_of
+from txndb.sql.routines.built_in_triggers import update_search_column
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
@@ -223,6 +224,8 @@ class Routines:
     def fire(self, firing: TriggerEvent) -> Any:
         """Call a trigger's function; the row that it returns."""
         trigger, table = firing.trigger, firing.table
+        if trigger.built_in:
+            return update_search_column(firing)
         call, constants = self.call_stack.cached(
             ("trigger", trigger.id), lambda st: _of_trigger(st, trigger, table)
         )

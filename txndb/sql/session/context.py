@@ -120,6 +120,8 @@ class SessionContext:
         self.env.search_configuration = settings.get("default_text_search_config")
         self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
         self.env.is_replica = settings.get("session_replication_role") == "replica"
+        self.env.hnsw_ef_search = int(settings.get("hnsw.ef_search"))
+        self.env.ivfflat_probes = int(settings.get("ivfflat.probes"))
         self.info.application_name = settings.get("application_name")
         self.env.schema = next(iter(self.info.search_path), "")
 

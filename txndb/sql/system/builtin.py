@@ -29,7 +29,6 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.functions.definition import Operator
-from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
@@ -58,6 +57,7 @@ from txndb.sql.types.core import (
     type_extension,
 )
 from txndb.sql.types.core import INTERNAL as INTERNAL_TYPE
+from txndb.sql.types.operator_classes import CLASSES
 
 INTERNAL: Final = 12
 _HASHED_OIDS: Final = range(6400, 13500)
@@ -437,34 +437,23 @@ def pg_cast(view: View) -> Iterator[Row]:
         }
 
 
-INVERTED_CLASSES: Final = {
-    "array_ops": (10064, 2277, True),
-    "jsonb_ops": (10090, 3802, True),
-    "jsonb_path_ops": (10091, 3802, False),
-    "tsvector_ops": (10073, 3614, True),
-    "gin_trgm_ops": (14200, 25, False),
-}
-"""The GIN operator classes: oid, type, and whether the class is the type's default."""
-
-
 def pg_opclass(view: View) -> Iterator[Row]:
-    """List the default operator classes of ordered types, and the GIN operator classes."""
+    """List the default operator classes of ordered types, and the classes of the other methods."""
     rows = [
-        (oid, "btree", name, family, type_oid, True) for oid, name, family, type_oid, _ in OPERATOR_CLASSES
+        (oid, "btree", name, family, type_oid, True, "")
+        for oid, name, family, type_oid, _ in OPERATOR_CLASSES
     ]
+    rows += [(c.oid, c.method, c.name, 0, c.type_oid, c.is_default, c.extension) for c in CLASSES.values()]
     rows += [
-        (oid, "gin", name, 0, type_oid, usual) for name, (oid, type_oid, usual) in INVERTED_CLASSES.items()
-    ]
-    rows += [
-        (oid, "btree", name, 0, 1042 if "bpchar" in name else 25, False)
+        (oid, "btree", name, 0, 1042 if "bpchar" in name else 25, False, "")
         for name, oid in PATTERN_CLASSES.items()
     ]
-    for oid, method, name, family, type_oid, usual in rows:
+    for oid, method, name, family, type_oid, usual, extension in rows:
         yield {
             "oid": oid,
             "opcmethod": INDEX_METHODS[method],
             "opcname": name,
-            "opcnamespace": member_namespace(view, CLASS_EXTENSIONS.get(name, "")),
+            "opcnamespace": member_namespace(view, extension),
             "opcowner": ROOT_ROLE_ID,
             "opcfamily": family,
             "opcintype": type_oid,

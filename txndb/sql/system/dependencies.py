@@ -18,13 +18,14 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.functions.extensions import CLASS_EXTENSIONS, EXTENSIONS
+from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.registry import OPERATORS
-from txndb.sql.system.builtin import INVERTED_CLASSES, LANGUAGES, Builtins, operator_oid
+from txndb.sql.system.builtin import LANGUAGES, Builtins, operator_oid
 from txndb.sql.system.extensions import extension_oid
 from txndb.sql.system.objects import check_oid, default_oid, has_default
 from txndb.sql.system.relations import Row, View, catalog_oid, handle
 from txndb.sql.types.core import DEFINITIONS
+from txndb.sql.types.operator_classes import CLASSES
 
 _SELECT_EVENT: Final = "1"
 
@@ -96,9 +97,7 @@ def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
     yield from (
         (one.extension, "pg_operator", operator_oid(one)) for found in OPERATORS.values() for one in found
     )
-    yield from (
-        (extension, "pg_opclass", INVERTED_CLASSES[name][0]) for name, extension in CLASS_EXTENSIONS.items()
-    )
+    yield from ((one.extension, "pg_opclass", one.oid) for one in CLASSES.values())
 
 
 def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:

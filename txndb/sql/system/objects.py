@@ -47,9 +47,8 @@ from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.functions.extensions import CLASS_EXTENSIONS
 from txndb.sql.parse.deparse import deparse_element
-from txndb.sql.system.builtin import INVERTED_CLASSES, OPERATOR_CLASS_BY_TYPE, type_facts
+from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type
@@ -367,7 +366,7 @@ def pg_index(view: View) -> Iterator[Row]:
                     _key_option(table, index, "indcollation", at) or collation_of(view.catalog, key)
                     for at, key in keys
                 ],
-                "indclass": [INVERTED_CLASSES[name][0] for name in index.opclasses]
+                "indclass": [one.oid for one in index.classes]
                 or [
                     _key_option(table, index, "indclass", at) or OPERATOR_CLASS_BY_TYPE.get(key.type_oid, 0)
                     for at, key in keys
@@ -421,9 +420,9 @@ def _key_options(context: CatalogContext, table: TableDesc, index: IndexDesc, at
 
 def _class(context: CatalogContext, index: IndexDesc, at: int) -> str:
     """Return a column's operator class, unless it is the default for its type."""
-    if not index.opclasses or INVERTED_CLASSES[name := index.opclasses[at]][2]:
+    if not index.opclasses or (found := index.classes[at]).is_default:
         return ""
-    return f" {member_prefix(context, CLASS_EXTENSIONS[name]) if name in CLASS_EXTENSIONS else ''}{name}"
+    return f" {member_prefix(context, found.extension) if found.extension else ''}{found.name}"
 
 
 def _nulls(index: IndexDesc, at: int) -> str:

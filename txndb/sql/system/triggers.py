@@ -18,6 +18,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.system.builtin import function_oid
 from txndb.sql.system.objects import check_oid, schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.text.strings import quote_ident, quote_literal
@@ -73,7 +74,7 @@ def pg_trigger(view: View) -> Iterator[Row]:
             "tgrelid": owner.id,
             "tgparentid": t.parent_id,
             "tgname": t.name,
-            "tgfoid": t.function_id,
+            "tgfoid": t.function_id or function_oid(t.built_in, ()),
             "tgtype": t.for_each_row + sum(_BITS[word] for word in (t.timing, *t.events)),
             "tgenabled": t.state,
             "tgconstraint": t.id * t.constraint,
@@ -93,7 +94,9 @@ def _timing(trigger: TriggerDesc) -> str:
 
 
 def _action(catalog: Catalog, trigger: TriggerDesc, path: Sequence[str]) -> str:
-    name = qualified(catalog, cast(FunctionDesc, catalog.by_id(trigger.function_id)), path)
+    name = trigger.built_in or qualified(
+        catalog, cast(FunctionDesc, catalog.by_id(trigger.function_id)), path
+    )
     return f"EXECUTE FUNCTION {name}({', '.join(map(quote_literal, trigger.arguments))})"
 
 

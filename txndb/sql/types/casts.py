@@ -18,7 +18,7 @@ import msgspec
 
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
-from txndb.sql.types import bits, macaddr, network
+from txndb.sql.types import bits, embeddings, hstore, macaddr, network
 from txndb.sql.types import core as t
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import MULTIRANGES, REG_OIDS, SqlType, element_of, find_type, format_type
@@ -245,6 +245,11 @@ _explicit(t.JSONB, t.BOOL, jsonscalars.boolean)
 _explicit(t.JSONB, t.FLOAT4, jsonscalars.real)
 _explicit(t.JSONB, t.FLOAT8, jsonscalars.double)
 _explicit(t.JSONB, t.NUMERIC, jsonscalars.number("numeric"))
+_explicit(t.TEXT_ARRAY, t.HSTORE, hstore.of_array)
+_explicit(t.HSTORE, t.JSON, hstore.to_json)
+_explicit(t.HSTORE, t.JSONB, jsontext.canonical)
+_assignment(tuple(map(t.array_of, (t.INT4, t.FLOAT4, t.FLOAT8, t.NUMERIC))), t.VECTOR, embeddings.of_array)
+_implicit(t.VECTOR, t.array_of(t.FLOAT4), embeddings.to_array)
 _assignment(t.INET, t.CIDR, network.network)
 _assignment(t.INET, _STRINGS, network.show)
 _implicit(t.CIDR, t.INET, network.abbreviate)
@@ -318,7 +323,7 @@ def _input_cast(target: SqlType) -> Cast | None:
         return None
     parse = text_parser(target if target.oid == t.INTERVAL.oid else target.base)
     element = find_type(target.element)
-    if target.name != "regconfig" and (  # those are all built in
+    if target.name not in ("regconfig", "regdictionary") and (  # those are all built in
         _reads_session(target)
         or target.oid in _TEXT_NEEDS_SESSION
         or (element is not None and element.oid in _TEXT_NEEDS_SESSION)

@@ -83,6 +83,8 @@ class EvalContext:
     similarity_threshold: float = 0.3
     is_replica: bool = False
     """Whether `session_replication_role` is `replica`, which switches off foreign keys and ordinary triggers."""
+    hnsw_ef_search: int = 40
+    ivfflat_probes: int = 1
     txn_time_us: int | None = None
     statement_time_us: int | None = None
     clock_us: Callable[[], int] = _no_clock

@@ -20,8 +20,8 @@ from typing import Any, Final, ParamSpec
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.sql.types import embeddings, hstore, typmods
 from txndb.sql.types import representations as values
-from txndb.sql.types import typmods
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.representations import Representation
 from txndb.versions import Since
@@ -215,6 +215,12 @@ CIDR: Final = _define(650, 651, "cidr", "I", values.CIDR)
 MACADDR: Final = _define(829, 1040, "macaddr", "U", values.MACADDR)
 MACADDR8: Final = _define(774, 775, "macaddr8", "U", values.MACADDR8)
 
+_contributed: Final = partial(_define, stored_since=Since.EXTENSION_TYPES)
+VECTOR: Final = _contributed(
+    13902, 13903, "vector", "U", embeddings.VALUES, "", embeddings.MODIFIER, extension="vector"
+)
+HSTORE: Final = _contributed(13904, 13905, "hstore", "U", hstore.VALUES, extension="hstore")
+
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)
 TSRANGE: Final = _range(3908, "ts", TIMESTAMP, 4533, 6152)
@@ -228,11 +234,13 @@ REGOPER: Final = _reg(2203, 2208, "regoper")
 REGOPERATOR: Final = _reg(2204, 2209, "regoperator")
 REGCLASS: Final = _reg(2205, 2210, "regclass")
 REGTYPE: Final = _reg(2206, 2211, "regtype")
-REGDICTIONARY: Final = _reg(3769, 3770, "regdictionary")
+REGDICTIONARY: Final = _internal(3769, 3770, "regdictionary", "N", values.REGDICTIONARY)
 REGNAMESPACE: Final = _reg(4089, 4090, "regnamespace")
 REGROLE: Final = _reg(4096, 4097, "regrole")
 REGCOLLATION: Final = _reg(4191, 4192, "regcollation")
-REGCONFIG: Final = _internal(3734, 3735, "regconfig", "N", values.REGCONFIG)
+REGCONFIG: Final = _internal(
+    3734, 3735, "regconfig", "N", values.REGCONFIG, stored_since=Since.BUILT_IN_TRIGGERS
+)
 
 TID: Final = _define(27, 1010, "tid", "U", values.TID, extremes=True, stored_since=Since.TID_COLUMNS)
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)

@@ -1,15 +1,16 @@
-"""The terms of inverted indexes (GIN): those extracted from a value, and those that a condition searches for.
+"""The terms of inverted indexes (GIN and GiST): those extracted from a value, and those that a condition searches for.
 
 A row that meets a condition has all terms of one of its alternatives; a row that has them need not meet it, so the
 condition is always tested as well. Terms are stored: how they are made is part of the store's format.
 
-| class | terms of a value |
+| family of operator classes | terms of a value |
 |---|---|
-| `array_ops` | each element, in its key encoding |
-| `jsonb_path_ops` | each scalar with the keys that lead to it |
-| `jsonb_ops` | those, and the keys of the outermost object |
-| `tsvector_ops` | each lexeme |
-| `gin_trgm_ops` | each three characters in a row, in lower case; all that are not ASCII count as one |
+| array | each element, in its key encoding |
+| scalar | the value, in its key encoding |
+| jsonb paths | each scalar with the keys that lead to it |
+| jsonb, hstore | those, and the keys of the outermost object |
+| lexemes | each lexeme |
+| trigrams | each three characters in a row, in lower case; all that are not ASCII count as one |
 """
 
 from __future__ import annotations
@@ -20,56 +21,39 @@ from decimal import Decimal
 from typing import Any, Final
 
 from txndb.encoding.keys import encode_decimal, encode_key, encode_str
-from txndb.sql.types.core import CITEXT, JSONB, TEXT_OIDS, SqlType, type_by_oid
+from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.ordering import elements, key_form
 from txndb.sql.types.search import matching, queries, vectors
 
 Terms = list[bytes]
-OPERATORS: Final = {
-    "array_ops": ("@>", "&&"),
-    "jsonb_ops": ("@>", "?", "?|", "?&"),
-    "jsonb_path_ops": ("@>",),
-    "tsvector_ops": ("@@",),
-    "gin_trgm_ops": ("~~", "~~*"),
-}
-"""The operators that each class supports, with the column on the left."""
 _LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)+", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _PATH_BYTES: Final = 256
 
 
-def classes_of(type_: SqlType) -> tuple[str, ...]:
-    """Return the operator classes that accept a type, with its default first ("" if it has none)."""
-    if type_.kind == "array":
-        return ("array_ops",)
-    if type_.name == "tsvector":
-        return ("tsvector_ops",)
-    if type_.oid == JSONB.oid:
-        return ("jsonb_ops", "jsonb_path_ops")
-    return ("", "gin_trgm_ops") if type_.oid in (*TEXT_OIDS, CITEXT.oid) else ("",)
-
-
-def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:
-    """Return the function that extracts the terms of a non-NULL value for an operator class."""
-    if name == "array_ops":
-        element = type_by_oid(type_.element)
+def terms_of(family: str, type_: SqlType) -> Callable[[Any], Terms]:
+    """Return the function that extracts the terms of a non-NULL value."""
+    if family in ("array", "scalar"):
+        element = type_by_oid(type_.element or type_.oid)
         kind, form = key_form(element) or (element.kind, lambda item: item)
+        if family == "scalar":
+            return lambda value: [encode_key((kind,), (form(value),))]
         return lambda value: [encode_key((kind,), (form(i),)) for i in elements(value) if i is not None]
-    if name == "tsvector_ops":
+    if family == "lexemes":
         return lambda value: list(map(str.encode, vectors.load(value)))
-    return {"jsonb_ops": _scalars_and_keys, "jsonb_path_ops": _scalars, "gin_trgm_ops": _trigrams}[name]
+    return {"jsonb paths": _scalars, "trigrams": _trigrams}.get(family, _scalars_and_keys)
 
 
-def alternatives(name: str, type_: SqlType, operator: str, value: Any) -> list[Terms]:
+def alternatives(family: str, type_: SqlType, operator: str, value: Any) -> list[Terms]:
     """Return the alternative term sets for `column operator value`. An empty one may match any row."""
-    if name == "tsvector_ops":
+    if family == "lexemes":
         return [list(map(str.encode, one)) for one in matching.needed(queries.load(value))]
-    if name == "gin_trgm_ops":
+    if family == "trigrams":
         return [[t for run in _LITERAL.findall(value) for t in _trigrams(_ESCAPED.sub(r"\1", run))]]
-    if name == "array_ops":
-        terms = terms_of(name, type_)(value)
+    if family in ("array", "scalar"):
+        terms = terms_of(family, type_)(value)
     elif operator == "@>":
         terms = _scalars(value)
     else:

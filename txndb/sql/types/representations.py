@@ -466,6 +466,9 @@ XID: Final = _integer("xid", _UINT4)
 REGCONFIG: Final = Representation(
     "int", 4, _plain(words.configuration), lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-"))
 )
+REGDICTIONARY: Final = Representation(
+    "int", 4, _plain(words.dictionary), lambda oid: words.DICTIONARIES.get(oid, str(oid or "-"))
+)
 FLOAT4: Final = Representation(
     "float", 4, parse_float4, format_float4, _FLOAT4.pack, struct_decoder(_FLOAT4, "real")
 )

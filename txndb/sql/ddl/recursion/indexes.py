@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied
+from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied, recorded
 from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
 from txndb.sql.ddl.constraints import add_constraint
 from txndb.sql.ddl.context import DdlContext
@@ -86,7 +86,11 @@ async def _make_child_index(
         c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
     else:
         name = ast.Name((c.catalog.descriptors[child.schema_id].name, child.name))
-        await create_index(c, replace(_definition(c, parent, whole), table=name))
+        options = (
+            recorded(whole).get("reloptions", ()) if whole.of_vectors else ()
+        )  # `lists` shapes the index
+        storage = ast.Storage(options=tuple(tuple(one.split("=", 1)) for one in options))
+        await create_index(c, replace(_definition(c, parent, whole), table=name, storage=storage))
     return c.current(child).primary if primary else c.current(child).indexes[-1]
 
 

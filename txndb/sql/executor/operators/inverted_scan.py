@@ -9,10 +9,10 @@ from txndb.encoding.keys import prefix_end
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.scan import Fetcher, Values
+from txndb.sql.executor.operators.scan import Fetcher, Values, scan_spans
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.plan.physical import InvertedSearch
-from txndb.txn.api import Lock
+from txndb.txn.api import Lock, ScanOptions, Span
 
 TERMS_TRIED: Final = 8
 SAMPLE_ENTRIES: Final = 256
@@ -33,9 +33,25 @@ class InvertedScan(Operator):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         (value,) = self.value((), x.params, x.env)
-        wanted = [] if value is None else self.index.starts(self.search.place, self.search.operator, value)
-        async for rows in self._found(x, wanted) if all(wanted) else self.whole.batches(x):
+        place, operator = self.search.place, self.search.operator
+        if value is None:
+            return
+        if self.index.holds_ranges(place):
+            spans = self.index.spans(place, operator, value)
+            found = self.whole.batches(x) if spans is None else self._within(x, spans)
+        else:
+            wanted = self.index.starts(place, operator, value)
+            found = self._found(x, wanted) if all(wanted) else self.whole.batches(x)
+        async for rows in found:
             yield rows
+
+    async def _within(self, x: ExecContext, spans: list[Span]) -> AsyncIterator[Rows]:
+        if spans:
+            async for _, entries in scan_spans(x, spans, ScanOptions(Lock.NONE)):
+                async for rows in self.fetcher.rows(
+                    x, [self.table.primary.prefix + own for _, own in entries]
+                ):
+                    yield rows
 
     async def _found(self, x: ExecContext, wanted: list[list[bytes]]) -> AsyncIterator[Rows]:
         seen: set[bytes] = set()

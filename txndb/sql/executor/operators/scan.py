@@ -293,13 +293,15 @@ class ColumnScan(Operator):
                 yield entries
 
 
-def pushed_down(x: ExecContext, bounds: BoundsCode, program: Program) -> AsyncIterator[list[bytes]] | None:
+def pushed_down(
+    x: ExecContext, bounds: BoundsCode, program: Program, *last: Any
+) -> AsyncIterator[list[bytes]] | None:
     """Return the answers to a program that asks for columns or groups, in batches. Returns None if it cannot run."""
     spans = bounds.listed((), x)
     if spans is None or (spans and not x.view.can_push_down(spans[0][0], spans[-1][1], program.since)):
         return None
     try:
-        options = ScanOptions(program=program(x.params, x.env))
+        options = ScanOptions(program=program(x.params, x.env, *last))
     except SqlError:
         return None
     return ([answer for _, answer in pairs] async for _, pairs in scan_spans(x, spans, options))

@@ -1,7 +1,8 @@
 """LIMIT, with its ORDER BY, moves below whatever keeps each row as one row: projections, subqueries in the select list,
 and a LEFT JOIN to a unique key. These then run only for the rows that are returned.
 
-Volatile expressions stay where they are, and so does whatever the sort needs.
+Volatile expressions stay where they are, and so does whatever the sort needs. But a subquery that gives the vector of a
+nearest-neighbor search runs first, so that the scan can search for it.
 
     SELECT upper(e.name), d.title FROM emp e LEFT JOIN dept d ON d.id = e.dept ORDER BY e.hired LIMIT 3
 """
@@ -13,9 +14,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.sql.optimizer.conditions import substitute
+from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of, matches_once
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import columns_of, is_volatile, walk
+from txndb.sql.plan.expr import Param, columns_of, is_volatile, walk
 
 KEY_NODES_MAX: Final = 200
 """Each projection that a sort passes may multiply the size of its keys."""
@@ -47,6 +49,13 @@ def _push(limit: lo.Limit, items: tuple[lo.SortItem, ...], node: lo.Logical) -> 
             lower = tuple(replace(item, expr=substitute(item.expr, made)) for item in items)
             if sum(1 for item in lower for _ in walk(item.expr)) <= KEY_NODES_MAX:
                 return node.with_inputs((_push(limit, lower, node.input),))
+        case lo.Apply(param=int(param)) if (
+            items and is_distance(items[0].expr) and node.columns[-1].id in read
+        ):
+            if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
+                made = {node.columns[-1].id: Param(node.columns[-1].type, param)}
+                lower = tuple(replace(item, expr=substitute(item.expr, made)) for item in items)
+                return replace(node, first=True).with_inputs((_push(limit, lower, node.input), node.subplan))
         case lo.Apply(first=False) if not node.kind.startswith("lateral") and read <= ids_of(node.input):
             if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
                 return node.with_inputs((_push(limit, items, node.input), node.subplan))

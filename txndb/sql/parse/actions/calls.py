@@ -64,6 +64,9 @@ def call_star(ctx: ParseContext, pos: int, name: list[str]) -> ast.FunctionCall:
 def call_args(
     ctx: ParseContext, pos: int, name: list[str], args: list[ast.Expr], order_by: list[ast.SortKey] | None
 ) -> ast.FunctionCall:
+    if name == ["normalize"] and len(args) == 2 and isinstance(form := args[1], ast.ColumnRef):
+        if form.parts in (("nfc",), ("nfd",), ("nfkc",), ("nfkd",)):
+            args = [args[0], ast.Literal("string", form.parts[0].upper(), pos=form.pos)]
     return ast.FunctionCall(tuple(name), tuple(args), order_by=tuple(order_by or ()), pos=pos)
 
 

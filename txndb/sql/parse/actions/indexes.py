@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
+from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
 from txndb.sql.parse.tokens import Token
@@ -46,6 +48,16 @@ def create_index(
         ast.Storage(pairs_of(options), tablespace),
         pos=pos,
     )
+
+
+def operator_class(ctx: ParseContext, pos: int, name: list[str], options: Any) -> list[str]:
+    """Validate the parameters of an operator class. There is only the signature length of GiST."""
+    for option in options or ():
+        if option.name != "siglen" or not name[-1].startswith(("gist_", "tsvector_")):
+            raise sql_error("22023", f'unrecognized parameter "{option.name}"')
+        if not re.fullmatch("[0-9]{1,4}", option.value or "") or not 1 <= int(option.value) <= 2024:
+            raise sql_error("22023", f'value {option.value} out of bounds for option "siglen"')
+    return name
 
 
 def index_element(

@@ -96,6 +96,16 @@ def suffix_is(ctx: ParseContext, pos: int, negated: Token | None, test: Any) -> 
     return Postfix(precedence.IS, pos, lambda arg: ast.IsTest(arg, test, negated is not None, pos=pos))
 
 
+def suffix_normalized(ctx: ParseContext, pos: int, negated: Token | None, form: str | None) -> Postfix:
+    def apply(arg: ast.Expr) -> ast.Expr:
+        call = ast.FunctionCall(
+            ("is_normalized",), (arg, ast.Literal("string", form or "NFC", pos=pos)), pos=pos
+        )
+        return ast.Not(call, pos=pos) if negated else call
+
+    return Postfix(precedence.IS, pos, apply)
+
+
 def suffix_isnull(ctx: ParseContext, pos: int, word: Token) -> Postfix:
     return suffix_is(ctx, pos, word if word.kind == "NOTNULL" else None, "NULL")
 

@@ -65,21 +65,21 @@ def _ends(vector: Vector, query: Query) -> _Ends | None:
     return _Ends(frozenset(ends), others, width)
 
 
-def _meets(vector: Vector, query: Query) -> bool:
+def meets(vector: Vector, query: Query) -> bool:
     match query:
         case Lexeme():
             return any(not vector[text] or _weighing(vector[text], query) for text in _named(vector, query))
         case Joined("!", _, right):
-            return not _meets(vector, right)
+            return not meets(vector, right)
         case Joined("&", left, right):
-            return _meets(vector, left) and _meets(vector, right)
+            return meets(vector, left) and meets(vector, right)
         case Joined("|", left, right):
-            return _meets(vector, left) or _meets(vector, right)
+            return meets(vector, left) or meets(vector, right)
     return query is not None and bool(_ends(vector, query))
 
 
 def matches(vector: str, query: str) -> bool:
-    return _meets(vectors.load(vector), queries.load(query))
+    return meets(vectors.load(vector), queries.load(query))
 
 
 def needed(query: Query) -> list[list[str]]:
@@ -183,7 +183,7 @@ def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
         for index in indexes:
             at, weight, text = hits[index]
             part.setdefault(text, {})[at] = weight
-            if _meets(part, query):
+            if meets(part, query):
                 return index
         return None
 

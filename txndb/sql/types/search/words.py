@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache, reduce
 from itertools import count, pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 import regex
 
@@ -18,6 +18,8 @@ from txndb.sql.types.search.queries import Joined, Lexeme, Query
 
 SIMPLE, ENGLISH = 3748, 13164
 CONFIGURATIONS: Final = {SIMPLE: "simple", ENGLISH: "english"}
+UNACCENT: Final = 13574
+DICTIONARIES: Final = {3765: "simple", 13163: "english_stem", UNACCENT: "public.unaccent"}
 CHARACTERS_MAX: Final = 1024 * 1024
 _STOP_TEXT: Final = """
 a about above after again against all am an and any are as at be because been before being below between both
@@ -70,6 +72,14 @@ def configuration(name: str) -> int:
     raise sql_error("42704", f'text search configuration "{name}" does not exist', hint=hint)
 
 
+def dictionary(name: str) -> int:
+    """Return the oid of a text search dictionary. That of an extension may be in any schema."""
+    for oid, known in DICTIONARIES.items():
+        if name.lower().rpartition(".")[2] in (known.removeprefix("public."), str(oid)):
+            return oid
+    raise sql_error("42704", f'text search dictionary "{name}" does not exist')
+
+
 @lru_cache(maxsize=32768)
 def _english(word: str) -> str:
     from snowballstemmer.english_stemmer import EnglishStemmer
@@ -79,11 +89,16 @@ def _english(word: str) -> str:
     return word if re.search("[0-9]", word) or len(word) > 1000 else str(EnglishStemmer().stemWord(word))
 
 
-def _lexemes(oid: int, text: str) -> Iterator[str]:
-    """Yield one lexeme per position, or "" for a stop word. Hyphenated words and URLs come whole, then in parts."""
+def _stemmer(oid: int, text: str) -> Callable[[str], str]:
+    """Return the function that makes the lexemes of a text's words."""
     if len(text) > CHARACTERS_MAX:
         raise sql_error("54000", f"a text to be searched has at most {CHARACTERS_MAX} characters")
-    stem = _english if configuration(str(oid)) == ENGLISH else str
+    return _english if configuration(str(oid)) == ENGLISH else str
+
+
+def _lexemes(oid: int, text: str) -> Iterator[str]:
+    """Yield one lexeme per position, or "" for a stop word. Hyphenated words and URLs come whole, then in parts."""
+    stem = _stemmer(oid, text)
     for found in _split(lower(text)):
         made: Iterable[str] = ()
         if found.lastgroup == "word":
@@ -93,6 +108,42 @@ def _lexemes(oid: int, text: str) -> Iterator[str]:
         elif found.lastgroup:
             made = (found[0], found["host"], found["path"]) if found["path"] else (found[0],)
         yield from (one for one in made if len(one.encode()) <= vectors.LEXEME_BYTES_MAX)
+
+
+class Token(NamedTuple):
+    """A piece of a text. Its kind is word, number, space, tag, markup (an entity or a protocol), or whole: a hyphenated
+    word or a URL, whose parts follow it."""
+
+    kind: str
+    text: str
+    lexeme: str = ""
+
+
+def tokens(oid: int, text: str) -> Iterator[Token]:
+    """Yield all of a text in pieces, with the lexemes that `to_vector` makes of them."""
+    stem, at = _stemmer(oid, text), 0
+    for found in _split(lower(text)):
+        if at < found.start():
+            yield Token("space", text[at : found.start()])
+        at = found.end("joined" if found["joined"] else 0)
+        own = text[found.start() : at]
+        if found.lastgroup == "word":
+            yield Token("word", own, stem(found[0]))
+        elif found["joined"]:
+            yield Token("whole", own, stem(found["joined"]))
+            for part in re.split("(-)", own):
+                yield Token("space", part) if part == "-" else Token("word", part, stem(lower(part)))
+        elif found["path"]:
+            yield Token("whole", own, found[0])
+            yield from (
+                Token("word", text[slice(*found.span(name))], found[name]) for name in ("host", "path")
+            )
+        elif found.lastgroup:
+            yield Token("number" if re.fullmatch("[-+]?[0-9][-+.e0-9]*", found[0]) else "word", own, found[0])
+        else:
+            yield Token("tag" if own[0] == "<" else "markup", own)
+    if at < len(text):
+        yield Token("space", text[at:])
 
 
 def to_vector(oid: int, *texts: str) -> str:

@@ -1,0 +1,219 @@
+"""The vector type, and nearest-neighbor searches with and without an index."""
+
+from random import Random
+
+import numpy as np
+import pytest
+
+from tests.sql.harness import Database, outcome, rows, run_async
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.ddl import centroids
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.executor.vector_index import quantize
+from txndb.sql.types import embeddings, hstore
+from txndb.sql.types.core import VECTOR
+from txndb.sql.types.representations import format_float4
+
+ANSWERS = {
+    "' [1, -0.5,1e-5 ,1234567,0.1,0]'::vector": "[1,-0.5,1e-05,1.234567e+06,0.1,0]",
+    "'[1,2]'::vector + '[3,4]'": "[4,6]",
+    "'[1,2]'::vector * '[3,4]' - '[1,1]'": "[2,7]",
+    "'[1,2]'::vector || '[3]'": "[1,2,3]",
+    "'[0,0]'::vector <-> '[3,4]'": "5",
+    "'[1,2]'::vector <#> '[3,4]'": "-11",
+    "'[1,2]'::vector <=> '[2,4]'": "0",
+    "'[1,2]'::vector <=> '[0,0]'": "NaN",
+    "'[0,0]'::vector <+> '[3,-4]'": "7",
+    "l2_distance('[3e38]', '[-3e38]')": "Infinity",
+    "inner_product('[1,2]', '[3,4]')": "11",
+    "vector_norm('[3,4]') + vector_dims('[1,2,3]')": "8",
+    "l2_normalize('[3,4]')": "[0.6,0.8]",
+    "subvector('[1,2,3,4]', 0, 3)": "[1,2]",
+    "binary_quantize('[1,0,-1]')": "100",
+    "ARRAY[1.5, 2]::vector::real[]": "{1.5,2}",
+    "'[-0]'::vector = '[0]' AND '[-2,9]'::vector < '[-1,0]' AND '[1]'::vector < '[1,0]'": "t",
+    "avg(v) || sum(v) FROM unnest(ARRAY['[1,2]', NULL, '[2,5]']::vector[]) v": "[1.5,3.5,3,7]",
+    "avg(v) FROM unnest('{}'::vector[]) v": None,
+}
+ERRORS = {
+    "22P02": ("'1,2'::vector", "'[1,]'::vector", "'[1_0]'::vector", "'[1] x'::vector"),
+    "22000": (
+        *(
+            "'[]'::vector",
+            "'[NaN]'::vector",
+            "'[4e38]'::vector",
+            "'[1,2]'::vector(3)",
+            "'{{1}}'::real[]::vector",
+        ),
+        *("'[1]'::vector <-> '[1,2]'", "avg(v) FROM unnest(ARRAY['[1]', '[1,2]']::vector[]) v"),
+    ),
+    "22003": ("'[3e38]'::vector + '[3e38]'", "'[1e-37]'::vector * '[1e-37]'"),
+    "22004": ("'{NULL}'::real[]::vector",),
+    "22023": ("'[1]'::vector(0)", "'[1]'::vector(16001)"),
+    "54000": ("array_fill(0, ARRAY[16001])::vector", "crypt('a', gen_salt('bf', 13))"),
+    "42601": ("'a=>'::hstore", "'a'::hstore", "'a=>\"b'::hstore"),
+    "0A000": ("gen_salt('des')",),
+}
+
+
+def test_expressions():
+    async def run():
+        session = await Database().session()
+        for sql, expected in ANSWERS.items():
+            assert (await outcome(session, f"SELECT {sql}")).rows == [[expected]], sql
+        for code, statements in ERRORS.items():
+            for sql in statements:
+                assert (await outcome(session, f"SELECT {sql}")).error == code, sql
+
+    run_async(run())
+
+
+def test_binary_forms():
+    sent = bytes.fromhex("0002 0000 3f800000 c0200000")
+    assert embeddings.to_array(value := embeddings.VALUES.decode(sent)) == [1, -2.5]
+    assert embeddings.VALUES.encode(value) == sent
+    sent = bytes.fromhex("00000002 00000001 61 ffffffff 00000001 62 00000000")
+    assert hstore.load(value := hstore.VALUES.decode(sent)) == {"a": None, "b": ""}
+    assert hstore.VALUES.encode(value) == sent
+
+
+def test_elements_are_written_as_reals_are():
+    rng = np.random.default_rng(1)
+    value = embeddings.make(rng.normal(size=3000).round(7) * 10.0 ** rng.integers(-6, 8, size=3000))
+    assert embeddings.VALUES.format(value) == f"[{','.join(map(format_float4, embeddings.to_array(value)))}]"
+
+
+def point(rng):
+    center = rng.randrange(8)
+    return f"'{[round(rng.gauss(10 * (center >> at & 1) - 5, 1), 3) for at in range(4)]}'"
+
+
+async def filled(rng, *definitions):
+    session = await Database().session()
+    for sql in definitions or ("CREATE TABLE t (k int PRIMARY KEY, v vector(4))",):
+        await session.execute(sql)
+    values = (f"({k}, {point(rng) if k % 50 else 'NULL'})" for k in range(600))
+    await session.execute(f"INSERT INTO t VALUES {', '.join(values)}, (600, '[0,0,0,0]')")
+    return session
+
+
+async def check_searches(session, rng, operator, expected_in_plan):
+    """Adding zero hides the distance from the planner and from the sort."""
+    for where, limit in (("true", "5"), ("k % 2 = 0", "3 OFFSET 2"), ("k % 97 = 0", "7"), ("true", "NULL")):
+        for query in (point(rng), "NULL", "(SELECT v FROM t WHERE k = 7)"):
+            sql = f"SELECT k, v {operator} {query} FROM t WHERE {where} ORDER BY {{}}, k LIMIT {limit}"
+            if (where, limit) == ("true", "5") and query != "NULL":
+                assert expected_in_plan in str(await rows(session, "EXPLAIN " + sql.format(2)))
+            expected = await outcome(session, sql.format(f"(v {operator} {query}) + 0"))
+            assert expected.rows, expected
+            assert await outcome(session, sql.format(2)) == expected, sql
+
+
+@pytest.mark.parametrize("operator", embeddings.DISTANCES)
+def test_searches_find_what_a_sort_finds(operator, monkeypatch):
+    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
+
+    async def run():
+        session = await filled(rng := Random(operator))
+        await check_searches(session, rng, operator, "Nearest: ")
+        await session.execute(
+            f"CREATE INDEX i ON t USING hnsw (v vector_{embeddings.DISTANCES[operator]}_ops)"
+        )
+        await session.execute("SET enable_seqscan = off")
+        await session.execute("BEGIN")
+        for k in range(1, 30, 3):
+            await session.execute(f"UPDATE t SET v = {point(rng)}, k = -k WHERE k = {k + 9}")
+            await session.execute(f"DELETE FROM t WHERE k = {k + 100}")
+        await check_searches(session, rng, operator, "Index Scan using i")
+        await session.execute("COMMIT")
+        await check_searches(session, rng, operator, "Index Scan using i")
+
+    run_async(run())
+
+
+def test_an_index_on_an_empty_partitioned_table():
+    async def run():
+        session = await filled(
+            rng := Random(1),
+            "CREATE TABLE t (k int PRIMARY KEY, v vector(4)) PARTITION BY RANGE (k)",
+            "CREATE TABLE a PARTITION OF t FOR VALUES FROM (0) TO (300)",
+            "CREATE INDEX ON t USING ivfflat (v) WITH (lists = 5)",
+            "CREATE TABLE b PARTITION OF t DEFAULT",
+        )
+        await check_searches(session, rng, "<->", "Index Scan using b_v_idx")
+
+    run_async(run())
+
+
+def test_only_the_probed_lists_are_read(monkeypatch):
+    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
+
+    async def run():
+        session = await filled(Random(2))
+        await session.execute("CREATE INDEX CONCURRENTLY ON t USING ivfflat (v) WITH (lists = 9)")
+        search = "SELECT k FROM t ORDER BY v <-> '[0,0,0,0]' LIMIT 60"
+        exact = await rows(session, "SELECT k FROM t ORDER BY vector_norm(v) LIMIT 60")
+        assert len(few := await rows(session, search)) == 60
+        assert few != exact
+        await session.execute("SET ivfflat.probes = 9")
+        assert await rows(session, search) == exact
+
+    run_async(run())
+
+
+def test_vectors_that_codes_cannot_tell_apart():
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(2))")
+        await session.execute("CREATE INDEX ON t USING hnsw (v vector_l2_ops)")
+        await session.execute(
+            "INSERT INTO t SELECT g, ARRAY[1000, g / 1000.0] FROM generate_series(1, 900) g"
+        )
+        assert await rows(session, "SELECT k FROM t ORDER BY v <-> '[1000,0.8]' LIMIT 1") == [(800,)]
+
+    run_async(run())
+
+
+def test_a_filter_guards_vectors_of_other_dimensions():
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, model int, v vector)")
+        await session.execute("INSERT INTO t VALUES (1, 1, '[1]'), (2, 2, '[1,2]'), (3, 2, '[3,4]')")
+        assert await rows(session, "SELECT k FROM t WHERE model = 2 ORDER BY v <-> '[3,3]' LIMIT 1") == [(3,)]
+        assert (await outcome(session, "SELECT k FROM t ORDER BY v <-> '[3,3]' LIMIT 1")).error == "22000"
+        assert (await outcome(session, "CREATE INDEX ON t USING hnsw (v vector_l2_ops)")).error == "22023"
+        await session.execute("CREATE INDEX i ON t USING hnsw ((v::vector(2)) vector_l2_ops) WHERE model = 2")
+        search = "SELECT k FROM t WHERE model = 2 ORDER BY v::vector(2) <-> '[3,3]' LIMIT 1"
+        assert "using i" in str(await rows(session, f"EXPLAIN {search}"))
+        assert await rows(session, search) == [(3,)]
+
+    run_async(run())
+
+
+def test_older_clusters_store_nothing_new():
+    async def run():
+        database = Database()
+        database.kv.version_in_use = 7
+        session = await database.session()
+        await session.execute("CREATE TABLE t (a int, r int4range, s text, v tsvector)")
+        for sql in (
+            *("CREATE EXTENSION vector", "ALTER TABLE t ADD e vector(3)", "ALTER TABLE t ADD h hstore[]"),
+            *(
+                "CREATE INDEX ON t USING gist (r)",
+                "CREATE INDEX ON t USING gin (a)",
+                "CREATE INDEX ON t ((s::hstore))",
+            ),
+            "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(v, 'a.b', s)",
+        ):
+            assert (await outcome(session, sql)).error == "0A000", sql
+
+    run_async(run())
+
+
+def test_stored_entries_stay_what_they_are():
+    columns = (ColumnDesc(0, "k", 23), ColumnDesc(1, "v", VECTOR.oid, 2))
+    lists = tuple(quantize(np.array(one), 63) for one in ([0, 1], [5, -2]))
+    index = IndexDesc(2, "i", (1,), (False,), method="hnsw", opclasses=("vector_l2_ops",), centroids=lists)
+    table = TableDesc(100, 1, 1, "t", columns, 2, IndexDesc(1, "p", (0,), (False,), True), True, (index,))
+    ((key, value),) = TableCodec(table).inverted[0].keys((7, embeddings.make([127, -3]))).items()
+    assert (key.hex(), value.hex()) == ("102964290229012907", "92c4060000803f7ffdc4022907")

@@ -1,0 +1,131 @@
+"""Scans for ORDER BY distance LIMIT k. They leave out rows that are too far, and a sort orders the rest."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from math import ceil, inf, sqrt
+from typing import Final
+
+import msgspec
+
+from txndb.encoding.rows import join_rows
+from txndb.sql.executor.bounds import BoundsCode
+from txndb.sql.executor.codegen import Batch
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.nearest import NearestRows
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.scan import Fetcher, PageDecoder, Values, pushed_down, scan_spans
+from txndb.sql.executor.scan_spec import Program
+from txndb.sql.executor.vector_index import VectorCodec, code_distances, quantize
+from txndb.sql.types.embeddings import distance, load
+from txndb.txn.api import ScanOptions
+
+NEAREST_MAX: Final = 10_000
+"""With a greater limit, all rows go to the sort."""
+CANDIDATES_MAX: Final = 20_000
+EF_SEARCH_OF_ALL: Final = 400
+"""At this value of `hnsw.ef_search` a search reads all lists. At a lower one it reads its share of them."""
+_entries: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
+
+
+def _wanted(x: ExecContext, values: Values) -> tuple[bytes, int] | None:
+    """Return the vector to search for and the number of rows, or None if the search can leave nothing out."""
+    query, *bounds = values((), x.params, x.env)
+    if query is None or None in bounds or not 0 < sum(bounds) <= NEAREST_MAX:
+        return None
+    return query, sum(bounds)
+
+
+class NearestScan(Operator):
+    """The exact search: each leaseholder sends the nearest of its rows that pass the filter."""
+
+    values: Values
+    bounds: BoundsCode
+    program: Program
+    decode: PageDecoder
+    whole: Operator
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        wanted = _wanted(x, self.values)
+        answers = wanted and pushed_down(x, self.bounds, self.program, *wanted)
+        if answers is None:
+            async for rows in self.whole.batches(x):
+                yield rows
+            return
+        async for pages in answers:
+            for rows in filter(None, map(self.decode, pages)):
+                yield rows
+
+
+class VectorIndexScan(Operator):
+    """The approximate search: it ranks the entries of the nearest lists by their codes, and fetches rows in that order.
+
+    It stops when the next code is farther than the k-th row, by more than any code has been wrong so far, that of
+    the query included. If the candidates run out first, because of the filter or because codes are too coarse,
+    the exact search answers."""
+
+    values: Values
+    index: VectorCodec
+    primary_prefix: bytes
+    program: Program
+    fetcher: Fetcher
+    vectors: Batch
+    """Computes the indexed vectors of rows."""
+    exact: Operator
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        wanted = _wanted(x, self.values)
+        if wanted and (found := await self._search(x, *wanted)):
+            yield found
+            return
+        async for rows in self.exact.batches(x):
+            yield rows
+
+    @property
+    def _operator(self) -> str:
+        return self.index.index.classes[0].operators[0]
+
+    def _probes(self, x: ExecContext) -> int:
+        """Return the number of lists to read."""
+        lists, is_hnsw = self.index.lists, self.index.index.method == "hnsw"
+        asked = lists * x.env.hnsw_ef_search / EF_SEARCH_OF_ALL if is_hnsw else x.env.ivfflat_probes
+        return ceil(max(asked, sqrt(lists)))
+
+    async def _candidates(self, x: ExecContext, query: bytes, count: int) -> list[tuple[float, bytes]]:
+        """Return the estimated distances and the primary keys of the nearest entries, in that order."""
+        spans, nearest = (
+            self.index.spans(query, self._probes(x)),
+            NearestRows(self._operator, query, count, True),
+        )
+        is_pushed = x.view.can_push_down(spans[0][0], spans[-1][1], self.program.since)
+        program = self.program(x.params, x.env, query, count) if is_pushed else b""
+        async for _, pairs in scan_spans(x, spans, ScanOptions(program=program)):
+            values = [value for _, value in pairs]
+            for page in values if is_pushed else [join_rows(values)]:
+                nearest.take(page, codes := [code for code, _ in _entries(page)])
+                await x.yield_to_loop(len(codes))
+                if nearest.kept > 2 * CANDIDATES_MAX:  # so many tie that the codes are of no use
+                    return []
+        entries = _entries(nearest.page())
+        estimates = nearest.measure([code for code, _ in entries]).tolist() if entries else []
+        return sorted(zip(estimates, (self.primary_prefix + key for _, key in entries), strict=True))[:count]
+
+    async def _search(self, x: ExecContext, query: bytes, count: int) -> Rows | None:
+        most = min(CANDIDATES_MAX, (count + 8) * (8 if self.fetcher.keep is None else 64))
+        candidates = await self._candidates(x, query, most)
+        exact = NearestRows(self._operator, query, count, False)
+        found: Rows = []
+        distances: list[float] = []
+        own_estimate = code_distances(self._operator, [quantize(load(query))], query)[0]
+        at, error = 0, abs(float(own_estimate) - distance(self._operator, query, query))
+        while piece := candidates[at : 2 * at + count + 8]:
+            at += len(piece)
+            async for estimates, rows in self.fetcher.tagged(x, [e for e, _ in piece], [k for _, k in piece]):
+                if rows:
+                    measured = exact.measure([one for (one,) in self.vectors(rows, x.params, x.env)]).tolist()
+                    error = max(error, *(abs(a - b) for a, b in zip(estimates, measured, strict=True)))
+                    found, distances = found + rows, sorted(distances + measured)
+            if len(found) >= count and distances[count - 1] < inf:
+                if at == len(candidates) < most or piece[-1][0] - error >= distances[count - 1]:
+                    return found
+        return None

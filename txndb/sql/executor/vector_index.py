@@ -1,0 +1,108 @@
+"""How a vector index is stored. `USING hnsw` and `USING ivfflat` both make an inverted file with scalar quantization.
+
+Jégou, Douze and Schmid, "Product Quantization for Nearest Neighbor Search" (2011), §IV, describe the inverted file.
+
+Key = index prefix + the number of the row's list + what follows the prefix in the row's own key. The value holds the
+vector's code, and that rest of the key. A code is a scale and one byte for each element. A row belongs to the list with
+the nearest centroid; the descriptor holds the centroids as codes. Without centroids there is one list.
+
+Invariant: a row's list is the same on every processor, or a delete would miss its entry. The only sums that decide on
+it are of integers below 2^24, which single precision adds exactly in any order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cached_property, lru_cache
+from typing import Any, Final
+
+from txndb.encoding.keys import encode_int, index_prefix, prefix_end
+from txndb.encoding.rows import pack_row
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.types.embeddings import Array, check_dimensions, dimensions, load, measure, numpy
+from txndb.txn.api import Span
+
+DIMENSIONS_MAX: Final = 2000
+CODE_MAX: Final = 127
+CENTROID_CODE_MAX: Final = 63
+assert DIMENSIONS_MAX * CODE_MAX * CENTROID_CODE_MAX < 2**24
+ENTRY_KINDS: Final = ("bytes", "bytes")
+
+
+@lru_cache(maxsize=64)
+def _code_type(size: int) -> Any:
+    return numpy().dtype([("scale", "<f4"), ("elements", "i1", (size,))])
+
+
+def quantize(vector: Array, largest: int = CODE_MAX) -> bytes:
+    """Return the code of a vector, with elements up to `largest` in size."""
+    np, wide = numpy(), vector.astype(float)
+    scale = float(np.abs(wide).max()) / largest
+    return bytes(np.array(scale, "<f4").tobytes() + np.rint(wide / (scale or 1)).astype("i1").tobytes())
+
+
+def _unpack(codes: Sequence[bytes]) -> tuple[Array, Array]:
+    """Return the scales of some codes, and their elements as a matrix."""
+    found = numpy().frombuffer(b"".join(codes), _code_type(len(codes[0]) - 4))
+    return found["scale"], found["elements"].astype("f4")
+
+
+def code_distances(operator: str, codes: Sequence[bytes], query: bytes) -> Array:
+    """Estimate the distances of vectors from their codes."""
+    scales, matrix = _unpack(codes)
+    if operator != "<=>":
+        with numpy().errstate(all="ignore"):
+            matrix *= scales[:, None]
+    return measure(operator, matrix, load(query))
+
+
+def is_angular(index: IndexDesc) -> bool:
+    """Whether its lists divide vectors by their direction alone. Its centroids then have the length 1."""
+    return index.classes[0].operators[0] in ("<=>", "<#>")
+
+
+class VectorCodec:
+    """The entries of one index."""
+
+    def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
+        self.index = index
+        self.id = index.id
+        self.written = (*index.inputs, *table.primary.columns)
+        """The columns that decide on a row's entry."""
+        self._prefix = index_prefix(table.id, index.id)
+        self._key_of = key_of
+        self._skipped = len(index_prefix(table.id, table.primary.id))
+        self._dimensions = table.column_at(index.columns[0]).typmod
+        # After a change of the column's type, the centroids may have other dimensions.
+        self._centroids = [code for code in index.centroids if len(code) == 4 + self._dimensions]
+        self.lists = len(self._centroids) or 1
+
+    @cached_property
+    def _unpacked(self) -> tuple[Array, Array, Array]:
+        scales, matrix = _unpack(self._centroids)
+        scales, wide = scales.astype(float), matrix.astype(float)
+        squares = 0 if is_angular(self.index) else scales * scales * (wide * wide).sum(axis=1)
+        return matrix, 2 * scales, squares
+
+    def _remoteness(self, code: bytes) -> Array:
+        """Return a number for each list that grows with the distance of its centroid from a vector."""
+        (matrix, factors, squares), (scale, elements) = self._unpacked, _unpack([code])
+        return squares - factors * float(scale[0]) * (matrix @ elements[0])
+
+    def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:
+        """Return a row's entry, if it has one."""
+        value = row[self.index.columns[0]]
+        if value is None or (self.index.where >= 0 and row[self.index.where] is not True):
+            return {}
+        own, code = self._key_of(row)[self._skipped :], quantize(load(value))
+        number = int(self._remoteness(code).argmin()) if self.lists > 1 else 0
+        return {self._prefix + encode_int(number) + own: pack_row((code, own))}
+
+    def spans(self, query: bytes, count: int) -> list[Span]:
+        """Return the spans of the `count` lists that are nearest to a vector, in key order."""
+        check_dimensions(self._dimensions, dimensions(query))
+        numbers = [0]
+        if self.lists > 1:
+            numbers = self._remoteness(quantize(load(query))).argsort(kind="stable")[:count].tolist()
+        starts = [self._prefix + encode_int(number) for number in sorted(numbers)]
+        return [(start, prefix_end(start)) for start in starts]

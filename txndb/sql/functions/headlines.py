@@ -1,0 +1,195 @@
+"""ts_headline: an excerpt of a text with the words of a query marked, chosen by the rules of PostgreSQL 15.
+
+A cover is a shortest run of tokens that begins at a word of the query and matches it. The excerpt is the best cover,
+lengthened or shortened to the wanted number of words, or with MaxFragments several pieces of covers.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import accumulate
+from typing import Any, Final, NamedTuple
+
+from txndb.errors import sql_error
+from txndb.sql.bridge import yield_point
+from txndb.sql.types.context import DEFAULT_CONTEXT
+from txndb.sql.types.representations import INT4, parse_bool
+from txndb.sql.types.search import matching, queries, words
+from txndb.sql.types.search.queries import Joined, Lexeme, Query
+from txndb.sql.types.search.vectors import Vector
+
+STEPS_MAX: Final = 200_000
+_OPTION: Final = re.compile(r"""[\s,]*+([^\s=,]++)\s*+=\s*+("(?>[^"]|"")*+"|'(?>[^']|'')*+'|[^\s,]++)""")
+Excerpt = tuple[int, int]
+"""The numbers of its first and last token."""
+
+
+class Options(NamedTuple):
+    startsel: str = "<b>"
+    stopsel: str = "</b>"
+    fragmentdelimiter: str = " ... "
+    maxwords: int = 35
+    minwords: int = 15
+    shortword: int = 3
+    maxfragments: int = 0
+    highlightall: bool = False
+
+
+def _options(text: str) -> Options:
+    given: dict[str, Any] = {}
+    at, end = 0, len(text.rstrip(", \t\n"))
+    while at < end:
+        if (found := _OPTION.match(text, at)) is None:
+            raise sql_error("42601", f'invalid parameter list format: "{text}"')
+        name, value, at = found[1].lower(), found[2], found.end()
+        if name not in Options._fields:
+            raise sql_error("22023", f'unrecognized headline parameter: "{found[1]}"')
+        value = value[1:-1].replace(value[0] * 2, value[0]) if value[0] in "'\"" else value
+        parse = {int: INT4.parse, bool: parse_bool}.get(type(Options._field_defaults[name]))
+        given[name] = parse(value, DEFAULT_CONTEXT) if parse else value
+    made = Options(**given)
+    if not made.highlightall and not 0 < made.minwords < made.maxwords:
+        raise sql_error("22023", "MinWords should be positive and less than MaxWords")
+    if not made.highlightall and min(made.shortword, made.maxfragments) < 0:
+        raise sql_error("22023", "ShortWord and MaxFragments should be >= 0")
+    return made
+
+
+def _without_weights(query: Query) -> Query:
+    if isinstance(query, Joined):
+        return query._replace(left=_without_weights(query.left), right=_without_weights(query.right))
+    return query and query._replace(weights=0)
+
+
+class _Text:
+    """The tokens of a text, of which the hits are those that the query names."""
+
+    def __init__(self, oid: int, text: str, query: Query, options: Options) -> None:
+        self.tokens, self._query, self._options = list(words.tokens(oid, text)), query, options
+        named = [one for one in queries.nodes(query) if isinstance(one, Lexeme)]
+        whole, prefixes = {one.text for one in named}, tuple(one.text for one in named if one.prefix)
+        self._is_hit = [
+            bool(t.lexeme) and (t.lexeme in whole or t.lexeme.startswith(prefixes)) for t in self.tokens
+        ]
+        self._hits = [at for at, is_hit in enumerate(self._is_hit) if is_hit]
+        self._words = [0, *accumulate(token.kind in ("word", "number", "markup") for token in self.tokens)]
+        self._positions = list(accumulate(token.kind in ("word", "number", "whole") for token in self.tokens))
+        self._last, self._steps = len(self.tokens) - 1, 0
+
+    def _step(self) -> None:
+        yield_point()
+        self._steps += 1
+        if self._steps > STEPS_MAX:
+            raise sql_error("54001", "the text has too many matches for a headline")
+
+    def _length(self, first: int, last: int) -> int:
+        return self._words[last + 1] - self._words[first]
+
+    def _hits_in(self, first: int, last: int) -> list[int]:
+        return self._hits[bisect_left(self._hits, first) : bisect_left(self._hits, last + 1)]
+
+    def _reach(self, first: int, count: int) -> int:
+        """Return the token at which there are `count` words from `first` on, or else the last one."""
+        return min(self._last, bisect_left(self._words, self._words[first] + count) - 1)
+
+    def _reach_back(self, last: int, count: int) -> int:
+        """Return the token from which there are `count` words up to `last`, or else the first one."""
+        return max(0, bisect_left(self._words, self._words[last + 1] - count + 1) - 1)
+
+    def _may_end(self, at: int) -> bool:
+        token = self.tokens[at]
+        return self._is_hit[at] or (
+            token.kind == "word" and len(token.text.encode()) > self._options.shortword
+        )
+
+    def _good_end(self, start: int, stop: int) -> int:
+        """Return the first token from `start` towards `stop` at which an excerpt may end, or else `stop`."""
+        return next(filter(self._may_end, range(start, stop, 1 if start < stop else -1)), stop)
+
+    def _covers(self) -> Iterator[Excerpt]:
+        longest = max(10 * self._options.maxwords, 100) * max(1, self._options.maxfragments)
+        for number, first in enumerate(self._hits):
+            part: Vector = {}
+            for last in map(self._hits.__getitem__, range(number, bisect_left(self._hits, first + longest))):
+                self._step()
+                part.setdefault(self.tokens[last].lexeme, {})[self._positions[last]] = 0
+                if matching.meets(part, self._query):
+                    yield first, last
+                    break
+
+    def _around(self, first: int, last: int) -> Excerpt:
+        """Fit a cover to the wanted length."""
+        least, most = self._options.minwords, self._options.maxwords
+        enough, limit = self._reach(first, least), self._reach(first, most)
+        if self._length(first, last) >= most:
+            if limit < last and self._may_end(limit + 1):
+                return first, limit
+            return first, self._good_end(limit, self._reach(first, least + 1) - 1)
+        last = self._good_end(max(last, enough), limit)
+        if self._length(first, last) < least:
+            first = self._good_end(self._reach_back(last, least), self._reach_back(last, most))
+        return first, last
+
+    def best(self) -> list[Excerpt]:
+        """Prefer an excerpt that holds its whole cover, then one with more hits, then one that ends well."""
+        rated = []
+        for cover in self._covers():
+            first, last = self._around(*cover)
+            hits = bisect_left(self._hits, last + 1) - bisect_left(self._hits, first)
+            rated.append(((last >= cover[1], hits, self._may_end(last)), (first, last)))
+        return [max(rated, key=lambda pair: pair[0])[1]] if rated else []
+
+    def _pieces(self) -> Iterator[Excerpt]:
+        """Cut the covers into pieces of the greatest length that begin and end at hits."""
+        for first, last in self._covers():
+            while hits := self._hits_in(first, last):
+                self._step()
+                end = self._hits_in(hits[0], min(last, self._reach(hits[0], self._options.maxwords) + 1))[-1]
+                yield hits[0], end
+                first = end + 1
+
+    def fragments(self) -> list[Excerpt]:
+        """Choose the pieces with most hits and fewest words, and lengthen each on both sides."""
+        chosen: list[Excerpt] = []
+        most = self._options.maxwords
+        for first, last in sorted(self._pieces(), key=lambda p: (-len(self._hits_in(*p)), self._length(*p))):
+            at = bisect_left(chosen, (first, first))
+            low, high = (
+                chosen[at - 1][1] + 1 if at else 0,
+                chosen[at][0] - 1 if at < len(chosen) else self._last,
+            )
+            if first < low or last > high or len(chosen) == self._options.maxfragments:
+                continue
+            if (spare := most - self._length(first, last)) > 0:
+                start = self._reach_back(first - 1, spare // 2) if spare > 1 and first else first
+                first = self._good_end(max(low, start), first)
+                last = self._good_end(min(high, self._reach(first, most)), last)
+            chosen.insert(at, (first, last))
+        return chosen
+
+    def show(self, excerpts: list[Excerpt]) -> str:
+        """Join the excerpts. Without any, show the beginning of the text."""
+        options, before = self._options, -1
+        parts: list[str] = []
+        for first, last in excerpts or [(0, self._reach(0, options.minwords))]:
+            parts.append(options.fragmentdelimiter if parts and first > before + 1 else "")
+            for token, is_hit in zip(
+                self.tokens[first : last + 1], self._is_hit[first : last + 1], strict=True
+            ):
+                if token.kind == "tag" and not options.highlightall:
+                    parts.append(" ")
+                elif token.kind != "whole":
+                    parts.append(options.startsel + token.text + options.stopsel if is_hit else token.text)
+            before = last
+        return "".join(parts)
+
+
+def headline(oid: int, text: str, query: str, options: str = "") -> str:
+    given = _options(options)
+    yield_point(len(text) // 4)
+    found = _Text(oid, text, _without_weights(queries.load(query)), given)
+    if given.maxfragments:
+        return found.show(found.fragments())
+    return found.show([(0, len(found.tokens) - 1)] if given.highlightall else found.best())

@@ -1,0 +1,49 @@
+"""The trigger functions tsvector_update_trigger and tsvector_update_trigger_column."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from txndb.errors import sql_error
+from txndb.sql.executor.routine_runtime import TriggerEvent
+from txndb.sql.types.core import REGCONFIG, TSVECTOR
+from txndb.sql.types.nested.records import Record
+from txndb.sql.types.search import words
+
+
+def update_search_column(firing: TriggerEvent) -> Record:
+    """Return the new row with its document computed. The arguments are the document's column, the configuration or
+    its column, and the columns of text."""
+    trigger, row = firing.trigger, firing.new
+    if row is None or trigger.timing != "BEFORE":
+        raise sql_error("XX000", f"{trigger.built_in} must be fired BEFORE each row of an INSERT or UPDATE")
+    if len(trigger.arguments) < 3:
+        raise sql_error(
+            "XX000", f"{trigger.built_in} needs a tsvector column, a configuration and text columns"
+        )
+    target, configuration, *sources = trigger.arguments
+    place = _place(row, target, "tsvector")
+    if trigger.built_in.endswith("_column"):
+        if (oid := row[_place(row, configuration, "regconfig")]) is None:
+            raise sql_error("22004", f'configuration column "{configuration}" must not be null')
+    elif "." in configuration:
+        oid = words.configuration(configuration)
+    else:
+        raise sql_error("22023", f'text search configuration name "{configuration}" must be schema-qualified')
+    places = [_place(row, name, "character") for name in sources]
+    is_assigned = any(firing.table.column_at(position).name in sources for position in firing.assigned)
+    if firing.old is not None and not is_assigned and all(row[at] == firing.old[at] for at in places):
+        return row
+    cells: list[Any] = list(row)
+    cells[place] = words.to_vector(oid, " ".join(row[at] for at in places if row[at] is not None))
+    return type(row)(cells)
+
+
+def _place(row: Record, name: str, kind: str) -> int:
+    if name not in row.names:
+        raise sql_error("42703", f'column "{name}" does not exist')
+    type_ = row.types[place := row.names.index(name)]
+    fits = {"tsvector": type_.oid == TSVECTOR.oid, "regconfig": type_.oid == REGCONFIG.oid}
+    if not fits.get(kind, type_.category == "S"):
+        raise sql_error("42804", f'column "{name}" is not of {kind} type')
+    return place

@@ -1,0 +1,190 @@
+"""The `vector` type of pgvector: its text and binary forms, its arithmetic and its distances.
+
+A value is its elements as little-endian single-precision floats, all finite. NumPy is imported on first use. A distance
+is summed in single precision, as pgvector does, and is the same whether it is computed alone or in a batch.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Any, Final
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.representations import Representation, bad_binary, format_float4, invalid_syntax
+from txndb.sql.types.typmods import Modifier
+from txndb.sql.types.whitespace import BLANKS
+
+DIMENSIONS_MAX: Final = 16_000
+DISTANCES: Final = {"<->": "l2", "<#>": "ip", "<=>": "cosine", "<+>": "l1"}
+"""The distance operators, with their names in those of the operator classes."""
+_BATCH_BYTES: Final = 256 * 1024
+"""Distances are computed for this much at a time, which stays in the processor's cache."""
+Array = Any
+
+
+@cache
+def numpy() -> Any:
+    """Return NumPy, whose import takes a tenth of a second."""
+    import numpy
+
+    return numpy
+
+
+def load(value: bytes) -> Array:
+    return numpy().frombuffer(value, "<f4")
+
+
+def dimensions(value: bytes) -> int:
+    return len(value) // 4
+
+
+def make(elements: Sequence[float] | Array) -> bytes:
+    """Return the vector of some numbers, or raise if there is none."""
+    np = numpy()
+    if not len(elements):
+        raise sql_error("22000", "vector must have at least 1 dimension")
+    if len(elements) > DIMENSIONS_MAX:
+        raise sql_error("54000", f"vector cannot have more than {DIMENSIONS_MAX} dimensions")
+    with np.errstate(all="ignore"):
+        made = np.asarray(elements, "<f4")
+    if not np.isfinite(made).all():
+        raise sql_error(
+            "22000", f"{'NaN' if np.isnan(made).any() else 'infinite value'} not allowed in vector"
+        )
+    return bytes(made.tobytes())
+
+
+def _parse(text: str, ctx: EvalContext) -> bytes:
+    body = text.strip(BLANKS)
+    if body[:1] != "[" or body[-1:] != "]" or "_" in body or not body.isascii():
+        invalid_syntax("vector", text)
+    try:
+        elements = list(map(float, body[1:-1].split(",", DIMENSIONS_MAX))) if body[1:-1].strip() else []
+    except ValueError:
+        if body.count(",") <= DIMENSIONS_MAX:
+            invalid_syntax("vector", text)
+        elements = [0.0] * (DIMENSIONS_MAX + 1)
+    return make(elements)
+
+
+def _format(value: bytes) -> str:
+    """Write each element with the fewest digits that read back the same. That is slow for a single float, so all
+    that need no exponent are rounded at once, and the JSON encoder writes them."""
+    np, elements = numpy(), load(value)
+    is_plain = (abs(elements) > 1e-4) & (abs(elements) < 1e5)
+    shortest = exact = np.where(is_plain, elements, 1).astype(float)
+    exponents = np.floor(np.log10(abs(exact))).astype(int)
+    for digits in (9, 8, 7, 6):
+        scales = 10 ** (digits - 1 - exponents)
+        rounded = np.rint(exact * scales) / scales
+        shortest = np.where(rounded.astype("f4") == elements, rounded, shortest)
+    texts = msgspec.json.encode(shortest.tolist()).decode()[1:-1].split(",")
+    for at in (~is_plain).nonzero()[0].tolist():
+        texts[at] = format_float4(float(elements[at]))
+    return f"[{','.join(texts)}]".replace(".0,", ",").replace(".0]", "]")
+
+
+def _encode(value: bytes) -> bytes:
+    return struct.pack("!HH", dimensions(value), 0) + bytes(load(value).astype(">f4").tobytes())
+
+
+def _decode(data: bytes) -> bytes:
+    if len(data) != 4 + 4 * int.from_bytes(data[:2]) or data[2:4] != b"\0\0":
+        bad_binary("vector")
+    return make(numpy().frombuffer(data, ">f4", offset=4))
+
+
+def _order_key(value: bytes) -> bytes:
+    """Return bytes that sort as the elements do, one after the other. Adding zero turns -0 into 0."""
+    bits = (load(value) + 0).view("i4")
+    return bytes((bits ^ (bits >> 31 | -(2**31))).astype(">i4").tobytes())
+
+
+def _typmod(modifiers: Sequence[int]) -> int:
+    if len(modifiers) != 1:
+        raise sql_error("22023", "invalid type modifier")
+    if modifiers[0] < 1:
+        raise sql_error("22023", "dimensions for type vector must be at least 1")
+    if modifiers[0] > DIMENSIONS_MAX:
+        raise sql_error("22023", f"dimensions for type vector cannot exceed {DIMENSIONS_MAX}")
+    return modifiers[0]
+
+
+def _fit(typmod: int, explicit: bool) -> Callable[[bytes], bytes]:
+    def fit(value: bytes) -> bytes:
+        if dimensions(value) != typmod:
+            raise sql_error("22000", f"expected {typmod} dimensions, not {dimensions(value)}")
+        return value
+
+    return fit
+
+
+VALUES: Final = Representation(
+    "bytes", -1, _parse, _format, _encode, _decode, _order_key, ("bytes", _order_key)
+)
+MODIFIER: Final = Modifier(_typmod, "{}({})".format, _fit)
+
+
+def of_array(elements: list[Any]) -> bytes:
+    if elements and isinstance(elements[0], list):
+        raise sql_error("22000", "array must be 1-D")
+    if None in elements:
+        raise sql_error("22004", "array must not contain nulls")
+    return make(list(map(float, elements)))
+
+
+def to_array(value: bytes) -> list[float]:
+    return list(load(value).tolist())
+
+
+def check_dimensions(one: int, other: int) -> None:
+    if one != other:
+        raise sql_error("22000", f"different vector dimensions {one} and {other}")
+
+
+def elementwise(operation: str, a: bytes, b: bytes) -> bytes:
+    """Add, subtract or multiply two vectors."""
+    check_dimensions(dimensions(a), dimensions(b))
+    np, left, right = numpy(), load(a), load(b)
+    with np.errstate(all="ignore"):
+        made = getattr(np, operation)(left, right)
+    if np.isinf(made).any():
+        raise sql_error("22003", "value out of range: overflow")
+    if operation == "multiply" and ((made == 0) & (left != 0) & (right != 0)).any():
+        raise sql_error("22003", "value out of range: underflow")
+    return make(made)
+
+
+def measure(operator: str, matrix: Array, query: Array) -> Array:
+    """Return the distance of each row of a matrix from a vector. The cosine distance of a zero vector is NaN."""
+    np = numpy()
+    with np.errstate(all="ignore"):
+        if operator == "<+>":
+            return np.abs(matrix - query).sum(axis=1).astype(float)
+        if operator == "<->":
+            difference = matrix - query
+            return np.sqrt(np.vecdot(difference, difference).astype(float))
+        products = np.vecdot(matrix, query).astype(float)
+        if operator == "<#>":
+            return -products
+        squares = np.vecdot(matrix, matrix).astype(float) * float(np.vecdot(query, query))
+        return 1 - (products / np.sqrt(squares)).clip(-1, 1)
+
+
+def distance(operator: str, a: bytes, b: bytes) -> float:
+    check_dimensions(dimensions(a), dimensions(b))
+    return float(measure(operator, load(a)[None], load(b))[0])
+
+
+def distances(operator: str, values: Sequence[bytes], query: bytes) -> Array:
+    """Return the distance of each vector from `query`. There must be at least one."""
+    for size in sorted(set(map(len, values))):
+        check_dimensions(size // 4, dimensions(query))
+    step, point = 1 + _BATCH_BYTES // len(query), load(query)
+    parts = (load(b"".join(values[at : at + step])) for at in range(0, len(values), step))
+    return numpy().concatenate([measure(operator, part.reshape(-1, len(point)), point) for part in parts])

@@ -1,0 +1,96 @@
+"""The `hstore` type. A value is a JSON object of strings and nulls, with its keys by length and then by their bytes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.representations import Representation, bad_binary, decode_text, parse_text_value
+from txndb.sql.types.whitespace import BLANKS
+
+Pairs = dict[str, str | None]
+_QUOTED: Final = r'"((?>[^"\\]++|\\.)*+)"'
+_PAIR: Final = re.compile(
+    rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s=\\]++|\\.)++))\s*+=>'
+    rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s\\]|\\.)(?>[^\s,\\]++|\\.)*+))\s*+(?:,|\Z)',
+    re.DOTALL | re.ASCII,
+)
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+
+
+def load(value: str) -> Pairs:
+    pairs: Pairs = msgspec.json.decode(value)
+    return pairs
+
+
+def make(pairs: Iterable[tuple[str | None, str | None]]) -> str:
+    """Return the value with these pairs. Of several with one key, the first counts."""
+    found: Pairs = {}
+    for key, value in pairs:
+        if key is None:
+            raise sql_error("22004", "null value not allowed for hstore key")
+        found.setdefault(key, value)
+    keys = sorted(found, key=lambda key: (len(key.encode()), key))
+    return msgspec.json.encode({key: found[key] for key in keys}).decode()
+
+
+def of_array(items: list[Any]) -> str:
+    """Convert an array in which keys and values alternate, or an array of pairs."""
+    if items and isinstance(items[0], list):
+        if len(items[0]) != 2 or isinstance(items[0][0], list):
+            raise sql_error("2202E", "array must have two columns")
+        return make(items)
+    if len(items) % 2:
+        raise sql_error("2202E", "array must have even number of elements")
+    return make(zip(items[::2], items[1::2], strict=True))
+
+
+def to_json(value: str) -> str:
+    return msgspec.json.format(value, indent=0)
+
+
+def _parse(text: str, ctx: EvalContext) -> str:
+    pairs, at, end = [], 0, len(parse_text_value(text, ctx).rstrip(BLANKS))
+    while at < end:
+        found = _PAIR.match(text, at)
+        if found is None:
+            raise sql_error("42601", f"syntax error in hstore, in the pair at position {at}")
+        key, value = (_ESCAPE.sub(r"\1", found[n] or found[n + 1] or "") for n in (1, 3))
+        pairs.append((key, None if found[4] and value.lower() == "null" else value))
+        at = found.end()
+    return make(pairs)
+
+
+def _quote(text: str | None) -> str:
+    return "NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _format(value: str) -> str:
+    return ", ".join(f"{_quote(key)}=>{_quote(item)}" for key, item in load(value).items())
+
+
+def _encode(value: str) -> bytes:
+    pairs = load(value)
+    parts = [len(pairs).to_bytes(4)]
+    for text in (text for pair in pairs.items() for text in pair):
+        parts.append(b"\xff" * 4 if text is None else len(data := text.encode()).to_bytes(4) + data)
+    return b"".join(parts)
+
+
+def _decode(data: bytes) -> str:
+    texts, at = [], 4
+    while at < len(data):
+        size = int.from_bytes(data[at : at + 4], signed=True)
+        texts.append(None if size < 0 else decode_text(data[at + 4 : at + 4 + size]))
+        at += 4 + max(size, 0)
+    if at != len(data) or len(texts) != 2 * int.from_bytes(data[:4]):
+        bad_binary("hstore")
+    return of_array(texts)
+
+
+VALUES: Final = Representation("str", -1, _parse, _format, _encode, _decode)

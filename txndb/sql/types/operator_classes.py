@@ -1,0 +1,90 @@
+"""The operator classes of the index methods gin, gist, hnsw and ivfflat. Descriptors store their names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from txndb.sql.types import core as t
+from txndb.sql.types.core import SqlType
+from txndb.sql.types.embeddings import DISTANCES
+from txndb.versions import Since
+
+VECTOR_METHODS: Final = ("hnsw", "ivfflat")
+
+
+class OperatorClass(NamedTuple):
+    oid: int
+    method: str
+    name: str
+    type_oid: int
+    family: str
+    """What the index stores for a value: one of the kinds of terms in `gin_keys`, "range" or "vector"."""
+    operators: tuple[str, ...]
+    """The operators that it serves, with the column on the left."""
+    is_default: bool = True
+    extension: str = ""
+    since: int = Since.INDEX_METHODS
+
+    def accepts(self, type_: SqlType) -> bool:
+        if self.family == "range":
+            return type_.oid in (t.RANGE_ELEMENTS if self.name == "range_ops" else t.MULTIRANGES)
+        if self.family == "trigrams":
+            return type_.oid in (*t.TEXT_OIDS, t.CITEXT.oid)
+        if self.type_oid in (t.ANYARRAY.oid, t.ANYENUM.oid):
+            return type_.category == ("A" if self.family == "array" else "E")
+        return type_.oid == self.type_oid or (self.name, type_.oid) == ("inet_ops", t.CIDR.oid)
+
+
+_KEYS: Final = ("@>", "?", "?|", "?&")
+_LIKE: Final = ("~~", "~~*")
+_OVERLAPS: Final = ("&&", "@>", "<@", "=", "-|-")
+_SCALARS: Final = (
+    *(t.INT2, t.INT4, t.INT8, t.FLOAT4, t.FLOAT8, t.NUMERIC, t.MONEY, t.OID, t.BOOL, t.UUID, t.BYTEA),
+    *(
+        t.TIMESTAMP,
+        t.TIMESTAMPTZ,
+        t.TIME,
+        t.TIMETZ,
+        t.DATE,
+        t.INTERVAL,
+        t.MACADDR,
+        t.MACADDR8,
+        t.CIDR,
+        t.INET,
+    ),
+    *(t.TEXT, t.VARCHAR, t.BPCHAR, t.NAME, t.BIT, t.VARBIT, t.ANYENUM),
+)
+
+
+def _all() -> Iterator[OperatorClass]:
+    make, old = OperatorClass, Since.SCHEMA_OBJECTS
+    yield make(10064, "gin", "array_ops", t.ANYARRAY.oid, "array", ("@>", "&&"), since=old)
+    yield make(10090, "gin", "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS, since=old)
+    yield make(10091, "gin", "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False, since=old)
+    yield make(10073, "gin", "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",), since=old)
+    yield make(14200, "gin", "gin_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm", old)
+    yield make(14201, "gist", "gist_trgm_ops", t.TEXT.oid, "trigrams", _LIKE, False, "pg_trgm")
+    yield make(10072, "gist", "tsvector_ops", t.TSVECTOR.oid, "lexemes", ("@@",))
+    yield make(10078, "gist", "range_ops", 3831, "range", _OVERLAPS)
+    yield make(10082, "gist", "multirange_ops", 4537, "range", _OVERLAPS)
+    yield make(10017, "gist", "inet_ops", t.INET.oid, "scalar", ("=",), False)
+    for at, (method, prefix) in enumerate((("gin", ""), ("gist", "gist_"))):
+        yield make(14202 + at, method, f"{method}_hstore_ops", t.HSTORE.oid, "hstore", _KEYS, True, "hstore")
+        for oid, one in enumerate(_SCALARS, 14300 + 100 * at):
+            name = f"{prefix}{one.name.removeprefix('any')}_ops"
+            yield make(oid, method, name, one.oid, "scalar", ("=",), True, f"btree_{method}")
+    for at, method in enumerate(VECTOR_METHODS):
+        for oid, (symbol, metric) in enumerate(DISTANCES.items(), 14210 + 10 * at):
+            name, is_default = f"vector_{metric}_ops", (method, metric) == ("ivfflat", "l2")
+            yield make(oid, method, name, t.VECTOR.oid, "vector", (symbol,), is_default, "vector")
+
+
+CLASSES: Final = {(one.method, one.name): one for one in _all()}
+"""The classes by method and name."""
+
+
+def default_class(method: str, type_: SqlType) -> OperatorClass | None:
+    return next(
+        (c for c in CLASSES.values() if c.method == method and c.is_default and c.accepts(type_)), None
+    )

@@ -1,0 +1,52 @@
+"""The terms by which an index finds ranges: the size class of a range, and its lower bound.
+
+A range of class n is shorter than 8^n. If it touches the range [a, b], its lower bound lies in [a - 8^n, b]. So a
+search reads one span for each class. Bounds are rounded to floats, which keeps their order, and a multirange counts as
+its hull. Terms are stored: how they are made is part of the store's format.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from math import inf
+from typing import Any, Final
+
+from txndb.encoding.keys import encode_float, encode_int
+from txndb.sql.types.nested import multiranges, ranges
+
+_WIDTHS: Final = (*(8.0**n for n in range(22)), inf)
+_EMPTY: Final = encode_int(-1)
+
+
+def _number(bound: Any, if_missing: float) -> float:
+    number = if_missing if bound is None else float(bound)
+    return number if number == number else inf
+
+
+def _ends(value: Any) -> tuple[float, float] | None:
+    """Return the ends of a range, a multirange or an element, or None if it is empty."""
+    if type(value) is not str:
+        return _number(value, inf), _number(value, inf)
+    found = ranges.parts(multiranges.hull(value))
+    return found and (_number(found.lower, -inf), _number(found.upper, inf))
+
+
+def term(value: str) -> bytes:
+    ends = _ends(value)
+    if ends is None:
+        return _EMPTY
+    width = 0 if ends[0] == ends[1] else 2 * (ends[1] - ends[0])  # doubling makes up for rounding
+    return encode_int(bisect_right(_WIDTHS, width, hi=len(_WIDTHS) - 1)) + encode_float(ends[0])
+
+
+def bounds(operator: str, value: Any) -> list[tuple[bytes, bytes]] | None:
+    """Return the first and last term of each run that may meet `column operator value`, or None if any term may."""
+    ends = _ends(value)
+    found = [(_EMPTY, _EMPTY)] if operator in ("<@", "=") else []
+    if ends is None:
+        return None if operator == "@>" else found
+    low, high = ends
+    for size, width in enumerate(_WIDTHS):
+        first = -inf if width == inf else low - width
+        found.append((encode_int(size) + encode_float(first), encode_int(size) + encode_float(high)))
+    return found
