@@ -130,6 +130,7 @@ VALUES: Final[dict[str, tuple[str, ...]]] = {
     "tsquery": ("", "!a", "a:*A <16384> (b | !c)", "a & b"),
     "regconfig": ("simple", "english"),
     "citext": ("", "Ab", "(", "\\", "İß"),
+    "aclitem": ("=r/root", "root=arw*/root", ""),
     "hstore": ("", "a=>1, b=>NULL", "é=>t"),
     "vector": ("[0]", "[1,-2]", "[3e38,1e-45]"),
     "regdictionary": ("unaccent", "simple"),

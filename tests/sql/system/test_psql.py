@@ -69,7 +69,7 @@ def test_psycopg_reads_types_and_describes_parameters() -> None:
             )
             async with conn:
                 uuid = await TypeInfo.fetch(conn, "uuid")
-                missing = await TypeInfo.fetch(conn, "hstore")
+                missing = await TypeInfo.fetch(conn, "ltree")
                 assert uuid is not None
                 await conn.execute("create table t(a int primary key)")
                 cursor = await conn.execute(

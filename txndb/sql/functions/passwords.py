@@ -7,7 +7,7 @@ from base64 import b64encode
 from hashlib import md5
 from typing import Final
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import sql_error
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.context import EvalContext
@@ -26,7 +26,7 @@ _NO_DES: Final = "password hashes with DES are not supported"
 
 def make_salt(ctx: EvalContext, kind: str, cost: int = 0) -> str:
     if kind.lower() in ("des", "xdes"):
-        raise FeatureNotSupportedError(_NO_DES, hint="Use gen_salt('bf').")
+        raise sql_error("0A000", _NO_DES, hint="Use gen_salt('bf').")
     if kind.lower() == "md5":
         return "$1$" + "".join(_MD5_ALPHABET[byte % 64] for byte in ctx.random_bytes(8))
     if kind.lower() != "bf":
@@ -45,7 +45,7 @@ def crypt(password: str, salt: str) -> str:
         return _bcrypt(password.encode(), found)
     if salt.startswith("$2") or len(salt) < 2:
         raise sql_error("22023", "invalid salt")
-    raise FeatureNotSupportedError(_NO_DES, hint="The salt must begin with $2a$ or $1$.")
+    raise sql_error("0A000", _NO_DES, hint="The salt must begin with $2a$ or $1$.")
 
 
 def _bcrypt(password: bytes, salt: re.Match[str]) -> str:
