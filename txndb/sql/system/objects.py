@@ -59,7 +59,6 @@ BOUND_OF: Final = "bound of "
 HEAP: Final = 2
 DEFAULT_TABLESPACE: Final = 1663
 UTF8: Final = 6
-LOCALE: Final = "C.UTF-8"
 SCHEMA_OIDS: Final = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}
 
 _MADE_OIDS: Final = 1 << 31
@@ -686,7 +685,7 @@ def pg_database(view: View) -> Iterator[Row]:
             "datconnlimit": -1,
             "dattablespace": DEFAULT_TABLESPACE,
             "datcollate": "C",
-            "datctype": LOCALE,
+            "datctype": "C",
             **recorded(database),
         }
 
