@@ -39,5 +39,6 @@ def test_every_number_in_a_descriptor_is_known_to_be_an_id_or_not():
         modulus number owner_position position referenced remainder start target typmod where writable
         connection_limit valid_until referenced_by min_rowid"""
     structs = [s for s in vars(descriptors).values() if isinstance(s, type) and issubclass(s, msgspec.Struct)]
+    structs.remove(descriptors.SqlType)  # It is imported there, but no descriptor holds one.
     numbers = {name for s in structs for name, type_ in s.__annotations__.items() if "int" in type_}
     assert {name for name in numbers if not holds_ids(name)} == set(others.split())
