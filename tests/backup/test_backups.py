@@ -273,3 +273,20 @@ def test_a_table_comes_back_with_the_extensions_that_it_uses(one, other, tmp_pat
         found = rows(other, "SELECT extname, extnamespace::regnamespace::text FROM pg_extension ORDER BY 1")
         assert found == [("citext", "s"), ("plpgsql", "pg_catalog")]
         other.execute("DROP TABLE t")
+
+
+def test_collations_come_back_and_are_not_mixed(one, other, tmp_path):
+    one.execute(
+        "CREATE SCHEMA s; CREATE COLLATION s.de (provider = icu, locale = 'de');"
+        "CREATE TABLE t (k text COLLATE s.de PRIMARY KEY); INSERT INTO t VALUES ('a'), ('B')"
+    )
+    one.execute("ALTER TABLE t SPLIT AT VALUES ('B')")
+    assert len(rows(one, "SHOW RANGES FROM TABLE t")) == 2
+    one.execute(f"BACKUP TABLE t INTO '{tmp_path}'")
+    for _ in range(2):
+        other.execute(f"RESTORE TABLE t FROM LATEST IN '{tmp_path}'")
+        assert rows(other, "SELECT k FROM t WHERE k > 'a'") == [("B",)]
+        other.execute("DROP TABLE t")
+    assert rows(other, "SELECT count(*) FROM pg_collation WHERE collname = 'de'") == [(1,)]
+    other.execute("CREATE DATABASE d LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+    assert code(other, f"RESTORE TABLE t FROM LATEST IN '{tmp_path}' WITH into_db = 'd'") == "42P21"

@@ -5,7 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.sql.harness import Database, error_of, rows, run_async
+from txndb.errors import RetryError
+from txndb.sql.executor.table import table_codec
+from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.types import icu
+from txndb.versions import Since
 
 
 @pytest.mark.parametrize("locale", ["LOCALE 'en_US.UTF-8'", "LOCALE_PROVIDER icu ICU_LOCALE 'en'"])
@@ -65,4 +69,38 @@ def test_a_missing_library_is_named(monkeypatch):
 
     icu.collator.cache_clear()
     monkeypatch.setattr(icu, "_functions", dict)
+    run_async(run())
+
+
+def test_a_conflict_on_a_collated_key_names_the_table():
+    async def run():
+        session = await Database().session()
+        await session.execute('CREATE TABLE t (k char(2) COLLATE "de-x-icu" PRIMARY KEY)')
+        await session.execute("TABLE t")
+        catalog, info = session.context.functions.catalog, session.context.info
+        error = RetryError("lost")
+        error.key = table_codec(catalog, catalog.table(info.database_id, "t")).key_of(("a",))
+        describe_conflict(error, catalog, info)
+        assert error.detail.endswith('Conflict on table "t".')
+
+    run_async(run())
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        'CREATE TABLE u (s text COLLATE "de-x-icu")',
+        'CREATE TABLE u (s text) PARTITION BY RANGE (s COLLATE "de-x-icu")',
+        'CREATE INDEX ON t (s COLLATE "de-x-icu")',
+        "CREATE TABLE u AS SELECT ctid AS place FROM t",
+    ],
+)
+def test_nothing_is_stored_that_older_members_would_misread(statement):
+    async def run():
+        db = Database()
+        db.kv.version_in_use = Since.COLLATIONS - 1
+        session = await db.session()
+        await session.execute("CREATE TABLE t (s text)")
+        assert (await error_of(session, statement)).code == "0A000"
+
     run_async(run())

@@ -82,6 +82,11 @@ class Selection:
 
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
         """Add tables, which all belong to one database."""
+        if self._source.default_collation(tables[0].database_id) != into.collation:
+            message = f'database "{into.name}" has another default collation than that of the backup'
+            raise sql_error(
+                "42P21", message, hint="Restore into a database with the same locale, or use pg_dump."
+            )
         self.standing[tables[0].database_id] = into.id
         chosen = {table.id for table in tables}
         for table in tables:
@@ -137,12 +142,12 @@ class Selection:
             return self._here.schema(one.name, database_id)
         if isinstance(one, ExtensionDesc):
             return self._here.extension(database_id, one.name)
+        one = renumbered(one, self._id_here)
         if isinstance(one, CollationDesc):
             found_collation = self._here.collation(database_id, one.name, one.schema_id)
             if found_collation and found_collation.collation.ordering != one.collation.ordering:
                 raise sql_error("42710", f'collation "{one.name}" already exists with another locale')
             return found_collation
-        one = renumbered(one, self._id_here)
         if isinstance(one, FunctionDesc):
             wanted = [a.type_oid for a in one.inputs]
             overloads = self._here.overloads(database_id, one.name, one.schema_id)

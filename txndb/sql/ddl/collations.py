@@ -18,7 +18,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, icu_locale
-from txndb.sql.types.core import NAME, SqlType, type_by_oid
+from txndb.sql.types.core import DEFINITIONS, NAME, SqlType, type_by_oid
 from txndb.versions import Since
 
 T = TypeVar("T", ColumnDesc, TypeDesc)
@@ -128,6 +128,9 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
 
 def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> ColumnDesc:
     """Return a column for the values of an expression."""
+    since = getattr(DEFINITIONS.get(type_.element or type_.oid), "stored_since", 0)
+    if since > Since.SCHEMA_OBJECTS:
+        c.needs(f"columns of type {type_.base}", version=since)
     return with_collation(c, ColumnDesc(position, name, type_.oid, type_.typmod), type_.collation)
 
 

@@ -277,7 +277,8 @@ def _retype_index_columns(c: DdlContext, table: TableDesc) -> TableDesc:
     for at, value in bind_index_columns(c, table, table.indexes).items():
         oid, typmod = value.type.oid, value.type.typmod
         fields = stored_fields(c.catalog, oid)
-        table = with_column(table, replace(table.column_at(at), type_oid=oid, typmod=typmod, fields=fields))
+        column = replace(table.column_at(at), type_oid=oid, typmod=typmod, fields=fields)
+        table = with_column(table, with_collation(c, column, value.type.collation))
     return table
 
 

@@ -8,7 +8,7 @@ from txndb.sql import types
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import find_table, place_of
@@ -17,7 +17,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.index_values import ENTRIES
 from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
-from txndb.sql.types.core import BPCHAR, type_by_oid
+from txndb.sql.types.core import BPCHAR
 from txndb.sql.types.ordering import key_form
 
 
@@ -85,8 +85,9 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
                 if key[at:] < ENTRIES:
                     break
                 value, at = decode_element(key, at, descending)
-                type_ = type_by_oid(found.column_at(position).type_oid)
-                if value is not None and type_.oid != BPCHAR.oid and (index.opclasses or key_form(type_)):
+                type_ = column_type(found.column_at(position))
+                is_plain = type_.oid == BPCHAR.oid and not type_.ordering
+                if value is not None and not is_plain and (index.opclasses or key_form(type_)):
                     # The key holds a derived form, not the value.
                     parts.append(value.hex() if isinstance(value, bytes) else str(value))
                     break

@@ -64,9 +64,9 @@ def _compare_arrays(test: Test, types: Types) -> Implementation:
     return _keyed(test, key, key)
 
 
-def _compare_records(test: Test, a: tuple[Any, ...], b: tuple[Any, ...]) -> bool:
+def compare_records(test: Test, key: Implementation, a: tuple[Any, ...], b: tuple[Any, ...]) -> bool:
     check_similar(a, b)  # Sort keys of different types cannot be compared.
-    return test(record_key(a), record_key(b))
+    return test(key(a), key(b))
 
 
 def _with_timestamptz(symbol: str, test: Test, local: SqlType, cast: Implementation) -> Iterator[Operator]:
@@ -104,7 +104,7 @@ def _operators(symbol: str, word: str) -> Iterator[Operator]:
     )
     yield Operator(symbol, (ANYARRAY, ANYARRAY), BOOL, Generic(partial(_compare_arrays, test)))
     yield Operator(symbol, (OIDVECTOR, OIDVECTOR), BOOL, test, source=native)
-    yield Operator(symbol, (RECORD, RECORD), BOOL, partial(_compare_records, test))
+    yield Operator(symbol, (RECORD, RECORD), BOOL, partial(compare_records, test, record_key))
     yield Operator(symbol, (DATE, TIMESTAMP), BOOL, _keyed(test, arithmetic.date_as_timestamp, identity))
     yield Operator(symbol, (TIMESTAMP, DATE), BOOL, _keyed(test, identity, arithmetic.date_as_timestamp))
     yield from _with_timestamptz(symbol, test, DATE, arithmetic.date_as_timestamptz)

@@ -10,11 +10,11 @@ from __future__ import annotations
 import operator
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.functions.comparison import WORDS
+from txndb.sql.functions.comparison import WORDS, compare_records
 from txndb.sql.functions.definition import (
     Aggregate,
     Builtin,
@@ -206,17 +206,22 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
         hint = "No operator matches the given name and argument "
         hint += f"types. {_ADD_CASTS}" if left else "type. You might need to add an explicit type cast."
         raise sql_error("42883", f"operator does not exist: {_infix(name, left, right)}", hint=hint)
-    return _collated(_specialize(_bind_types(found, actual)), actual[0])
+    return _collated(_specialize(_bind_types(found, actual)), actual)
 
 
-def _collated(found: Operator, operand: SqlType) -> Operator:
-    """Make a comparison of texts follow the collation of its operands."""
-    if operand.ordering is None or found.name not in WORDS or not found.arg_types[0].is_collatable:
+def _collated(found: Operator, actual: Types) -> Operator:
+    """Make a comparison of texts, or of rows with texts, follow the collation of its operands."""
+    if found.name not in WORDS:
+        return found
+    test, operand = getattr(operator, WORDS[found.name]), actual[0]
+    for row in (one for one in actual if any(field.ordering for _, field in one.fields)):
+        return replace(found, fn=partial(compare_records, test, sort_key(row) or identity))
+    if operand.ordering is None or not found.arg_types[0].is_collatable:
         return found
     type_ = found.arg_types[0].with_collation(operand.collation)
     if found.name in ("=", "<>") and not type_.is_nondeterministic:
         return found
-    test, key = getattr(operator, WORDS[found.name]), sort_key(type_) or identity
+    key = sort_key(type_) or identity
     return replace(found, fn=lambda a, b: test(key(a), key(b)), source=None)
 
 

@@ -13,12 +13,16 @@ Records compare field by field, each as its type does, NULL fields last and equa
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
+from itertools import chain, repeat
 from typing import Any
+
+from msgspec.structs import replace
 
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
+from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import DEFINITIONS, MULTIRANGES, SqlType, element_of, values_of
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.arraytext import shape
@@ -69,7 +73,13 @@ def _usual_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
         return _array_key(sql_type, key_of)
     if sql_type.category == "R":
         return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
-    return record_key if sql_type.kind == "record" else values_of(sql_type).order
+    if sql_type.kind != "record":
+        return values_of(sql_type).order
+    collations = tuple(
+        field.collation if field.is_nondeterministic or (field.ordering and key_of is sort_key) else None
+        for _, field in (sql_type.fields if sql_type.category != "C" else ())
+    )
+    return partial(record_key, collations=collations) if any(collations) else record_key
 
 
 def compares(sql_type: SqlType) -> bool:
@@ -113,7 +123,7 @@ def _array_form(element: SqlType) -> Form:
 def _record_form(value: tuple[Any, ...]) -> bytes:
     parts = []
     for item, type_ in zip(value, field_types(value), strict=True):
-        kind, form = key_form(type_) or (type_.kind, None)
+        kind, form = key_form(type_.with_collation(None)) or (type_.kind, None)
         parts.append(encode_key((kind,), (item if item is None or form is None else form(item),)))
     return b"".join(parts)
 
@@ -150,14 +160,20 @@ def elements(value: list[Any]) -> list[Any]:
     return out
 
 
-def record_key(value: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return the key by which a row value is ordered, grouped and compared."""
+def record_key(value: tuple[Any, ...], collations: tuple[Collation | None, ...] = ()) -> tuple[Any, ...]:
+    """Return the key by which a row value is ordered, grouped and compared. The collations of its fields come from the
+    expression's type and never from the value, because equal values may have been made from different columns."""
     return tuple(
         (True, 0) if item is None else (False, item if key is None else key(item))
-        for item, key in zip(value, _field_keys(field_types(value)), strict=True)
+        for item, key in zip(value, _field_keys(field_types(value), collations), strict=True)
     )
 
 
 @lru_cache(maxsize=1024)
-def _field_keys(types: tuple[SqlType, ...]) -> tuple[Key | None, ...]:
-    return tuple(map(sort_key, types))
+def _field_keys(
+    types: tuple[SqlType, ...], collations: tuple[Collation | None, ...]
+) -> tuple[Key | None, ...]:
+    return tuple(
+        sort_key(replace(type_, fields=(), collation=collation if type_.is_collatable else None))
+        for type_, collation in zip(types, chain(collations, repeat(None)), strict=False)
+    )

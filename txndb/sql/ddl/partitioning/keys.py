@@ -25,6 +25,7 @@ from txndb.sql.plan.expr import Col, columns_of, walk
 from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.hashing import is_hashed
 from txndb.sql.types.ordering import compares
+from txndb.versions import Since
 
 KEY_PARTS_MAX: Final = 32
 
@@ -64,6 +65,8 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
         raise FeatureNotSupportedError(
             f"partitioning by {strategy} of {type_} is not supported", position=element.pos
         )
+    if type_.ordering:
+        c.needs("partition keys with this collation", element.pos, Since.COLLATIONS)
     column = bound.name if isinstance(bound, Col) else ""
     return KeyPart(
         define_over(c.statement(), table, expr, what),

@@ -74,14 +74,12 @@ def _equalities(ctid: Call, value: Expr) -> list[Expr]:
 
 
 def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
-    """Restrict each key column to its values. With several columns, that also admits other rows."""
+    """Restrict the first key column to its values. Lists for several columns would multiply."""
     if is_volatile(array):
         return [condition]
-    found: list[Expr] = [
-        Quantified(BOOL, column, _key_column(ctid, at, array), equality(column, column).fn, "=", False)
-        for at, column in enumerate(ctid.args)
-    ]
-    return found if len(found) == 1 else [*found, condition]
+    first = ctid.args[0]
+    found = Quantified(BOOL, first, _key_column(ctid, 0, array), equality(first, first).fn, "=", False)
+    return [found, condition] if ctid.args[1:] else [found]
 
 
 def _key_column(ctid: Call, at: int, tids: Expr) -> Call:

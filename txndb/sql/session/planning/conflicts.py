@@ -5,7 +5,7 @@ from __future__ import annotations
 from txndb.encoding.keys import decode_table_prefix, key_decoder
 from txndb.errors import RetryError
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.types.core import BPCHAR, type_by_oid
@@ -30,7 +30,9 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
             except (ValueError, IndexError):
                 values = ()  # a span boundary, or only a key prefix
             if index.opclasses or any(
-                key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != BPCHAR.oid
+                key_form(type_)
+                for type_ in map(column_type, columns)
+                if type_.oid != BPCHAR.oid or type_.ordering
             ):
                 values = ()  # the key does not encode the values themselves
             if not info.acl_checker(catalog).may_see(table, index.columns):
