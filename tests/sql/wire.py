@@ -111,6 +111,7 @@ _LEFT = {
     b"ROUTINE": b"SELECT oid::regprocedure FROM pg_proc WHERE pro" + _IN_PUBLIC,
     b"TYPE": b"SELECT quote_ident(typname) FROM pg_type WHERE typtype IN ('e', 'c', 'd') AND typ"
     + _IN_PUBLIC,
+    b"COLLATION": b"SELECT quote_ident(collname) FROM pg_collation WHERE coll" + _IN_PUBLIC,
 }
 """What a section may leave beside tables."""
 

@@ -19,7 +19,7 @@ from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
 from txndb.checkers.history import History
-from txndb.errors import OutcomeUnknownError, RetryError, TxndbError
+from txndb.errors import FeatureNotSupportedError, OutcomeUnknownError, RetryError, SqlError, TxndbError
 from txndb.workloads.api import ConnectionLostError, GaveUpError, QueryResult, RefusedError
 
 T = TypeVar("T")
@@ -127,6 +127,10 @@ class RecordingClient(ABC):
                 if connection.in_transaction:
                     await connection.execute("ROLLBACK")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))
+            except (SqlError, FeatureNotSupportedError):
+                if connection.in_transaction:  # the caller may expect this error, and go on
+                    await connection.execute("ROLLBACK")
+                raise
         raise GaveUpError(f"{_ATTEMPTS_MAX} attempts lost")
 
     async def single(self, sql: str, params: tuple[Any, ...] = (), *, writes: bool = False) -> QueryResult:

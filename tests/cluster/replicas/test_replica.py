@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -275,3 +276,4 @@ class Member:
         self.limits = NodeLimits(versions_us=0)
         self.version_in_use = 2
         self.policy = self.options.policy
+        self.sql = SimpleNamespace(shared_snapshots=list)
