@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.errors import UnavailableError
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 
@@ -79,3 +80,18 @@ def test_a_table_that_is_younger_than_what_is_closed_is_read_in_the_present():
     assert world.sql(
         "CREATE TABLE u AS SELECT 1", "SELECT * FROM u AS OF SYSTEM TIME with_max_staleness('10s')"
     ) == [(1,)]
+
+
+@pytest.mark.parametrize("time", ["with_max_staleness('100ms')", "'-100ms'"])
+def test_a_clock_that_is_not_trusted_chooses_no_time_relative_to_now(time):
+    world = PlaceWorld(3)
+    world.wait(5)
+    world.sql("UPDATE t SET v = 'new'")
+    world.wait(0.5)
+    reader = world.connect(3)
+    assert world.execute(reader, NEW.format(time)) == [(100,)]
+    clock = world.hosts[2].clock
+    clock.lose_bound(5_000_000)
+    clock.jump(-2_000_000)
+    with pytest.raises(UnavailableError, match="clock"):
+        world.execute(reader, NEW.format(time))

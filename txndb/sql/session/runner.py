@@ -19,7 +19,12 @@ from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, column_infos, command_tag
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.planning.asof import allows_later_timestamp, as_of_timestamp, query_timestamp
+from txndb.sql.session.planning.asof import (
+    allows_later_timestamp,
+    as_of_timestamp,
+    query_timestamp,
+    trusted_now_us,
+)
 from txndb.sql.session.planning.planner import Planner, check_described_columns, columns_of
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
@@ -152,7 +157,7 @@ class QueryRunner:
             if not allows_later_timestamp(as_of):
                 raise
             # The objects that it names are newer than the data of the local replicas.
-            block, catalog, past = await self._planned_at(make_timestamp(services.wall_us()), source)
+            block, catalog, past = await self._planned_at(make_timestamp(trusted_now_us(services)), source)
         columns = check_described_columns(past, source)
         x = self._context.exec_context(block, catalog, ())
         x.params = past.parameters(source.values(past, params, self._context.env))

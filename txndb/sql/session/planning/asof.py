@@ -34,7 +34,7 @@ def as_of_timestamp(
         value, negative = _constant(node.arg, params), True
     now_us = services.wall_us()
     if isinstance(value, Decimal | int) and not isinstance(value, bool):
-        at_us = now_us - int(value) if negative else int(value)
+        at_us = trusted_now_us(services) - int(value) if negative else int(value)
         if abs(at_us) > 10**17:
             at_us //= 1000  # nanoseconds
         return _checked(at_us, now_us, node)
@@ -44,6 +44,7 @@ def as_of_timestamp(
     if text[:1] in ("-", "+"):
         interval = types.parse_text(lookup_type("interval"), text, env)
         shift = builtin.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
+        now_us = trusted_now_us(services)
         stamp = now_us - UNIX_EPOCH_US
         moved = shift.fn(env, stamp, interval) if shift.needs else shift.fn(stamp, interval)
         return _checked(moved + UNIX_EPOCH_US, now_us, node)
@@ -81,9 +82,15 @@ def follower_function(services: SqlServices) -> CatalogFunction:
     return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ, at, reads_catalog=False)
 
 
+def trusted_now_us(services: SqlServices) -> int:
+    """Return the time, or raise 57P03 if this node's clock may be off by more than the cluster's bound (rule T1)."""
+    services.kv.snapshot().fix()  # Only a trusted clock gives a snapshot its timestamp.
+    return services.wall_us()
+
+
 def _not_below(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
     """Return `follower_ts`, or the present if that is too old, because the leaseholders must then be asked anyway."""
-    return follower_ts if follower_ts >= oldest else make_timestamp(services.wall_us())
+    return follower_ts if follower_ts >= oldest else make_timestamp(trusted_now_us(services))
 
 
 def _is_call(node: ast.Expr, name: str, count: int) -> TypeGuard[ast.FunctionCall]:
@@ -100,7 +107,7 @@ def _oldest_allowed(
     span = types.parse_text(INTERVAL, value, env) if isinstance(value, str) else value
     if not isinstance(span, Interval) or sort_key(span) <= 0:
         raise sql_error("22023", "with_max_staleness needs a positive interval", position=node.pos)
-    return make_timestamp(max(1, services.wall_us() - sort_key(span)))
+    return make_timestamp(max(1, trusted_now_us(services) - sort_key(span)))
 
 
 def _checked(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
