@@ -487,6 +487,11 @@ def collation_versions(table: TableDesc, index: IndexDesc) -> tuple[str, ...]:
     return tuple(icu.collator(locale).version for locale in sorted(locales))
 
 
+def has_outdated_keys(table: TableDesc, index: IndexDesc) -> bool:
+    """Whether another version of ICU has made the keys of an index. It can then only be rebuilt."""
+    return index.collation_versions not in ((), collation_versions(table, index))
+
+
 class SequenceDesc(_InSchema, frozen=True, tag="sequence"):
     """A sequence; its value lives under its own key, outside transactions (as PostgreSQL's)."""
 

@@ -14,8 +14,8 @@ from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     IndexDesc,
     TableDesc,
-    collation_versions,
     column_type,
+    has_outdated_keys,
 )
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values
@@ -217,7 +217,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
         return
     c.check_no_pending_checks(table, "REINDEX")
-    if table.primary.collation_versions not in ((), collation_versions(table, table.primary)):
+    if has_outdated_keys(table, table.primary):
         rebuilt = await c.with_new_index_ids(table)
         await rewrite_table(
             c, table, rebuilt, computing(c, rebuilt, bind_index_columns(c, table, table.indexes))

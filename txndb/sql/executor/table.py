@@ -24,7 +24,7 @@ from txndb.encoding.keys import (
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
 from txndb.errors import sql_error
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, collation_versions, column_type
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type, has_outdated_keys
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
 from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
@@ -67,8 +67,7 @@ class IndexCodec:
         self.end = prefix_end(self.prefix)
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
-        self.is_outdated = index.collation_versions not in ((), collation_versions(table, index))
-        """Whether another version of ICU has made its keys. It can then only be rebuilt."""
+        self.is_outdated = has_outdated_keys(table, index)
         if self.is_outdated:
             forms = [form and self.refuse_outdated for form in forms]
         self.kinds = tuple(key_kinds[p] for p in index.columns)
