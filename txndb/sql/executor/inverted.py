@@ -23,8 +23,8 @@ from txndb.txn.api import Span
 PRESENT: Final = b"\x01"
 
 
-class InvertedCodec:
-    """The keys of one index."""
+class EntryCodec:
+    """An index whose keys end with what follows the prefix in the row's own key."""
 
     def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
         self.index = index
@@ -34,6 +34,19 @@ class InvertedCodec:
         self._prefix = index_prefix(table.id, index.id)
         self._key_of = key_of
         self._skipped = len(index_prefix(table.id, table.primary.id))
+
+    def _own_key(self, row: Sequence[Any]) -> bytes | None:
+        """Return the end of the keys of a row's entries, or None if a partial index leaves the row out."""
+        if self.index.where >= 0 and row[self.index.where] is not True:
+            return None
+        return self._key_of(row)[self._skipped :]
+
+
+class InvertedCodec(EntryCodec):
+    """The keys of one index."""
+
+    def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
+        super().__init__(table, index, key_of)
         self._types = [type_by_oid(table.column_at(position).type_oid) for position in index.columns]
         self._families = [one.family for one in index.classes]
         if any(column_type(table.column_at(position)).is_nondeterministic for position in index.columns):
@@ -45,9 +58,8 @@ class InvertedCodec:
 
     def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:
         """A row's entries."""
-        if self.index.where >= 0 and row[self.index.where] is not True:
+        if (own := self._own_key(row)) is None:
             return {}
-        own = self._key_of(row)[self._skipped :]
         made = {}
         for place, position in enumerate(self.index.columns):
             if (value := row[position]) is not None and self.holds_ranges(place):

@@ -16,9 +16,10 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Final
 
-from txndb.encoding.keys import encode_int, index_prefix, prefix_end
+from txndb.encoding.keys import encode_int, prefix_end
 from txndb.encoding.rows import pack_row
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.executor.inverted import EntryCodec
 from txndb.sql.types.embeddings import Array, check_dimensions, dimensions, load, measure, numpy
 from txndb.txn.api import Span
 
@@ -61,17 +62,11 @@ def is_angular(index: IndexDesc) -> bool:
     return index.classes[0].operators[0] in ("<=>", "<#>")
 
 
-class VectorCodec:
+class VectorCodec(EntryCodec):
     """The entries of one index."""
 
     def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
-        self.index = index
-        self.id = index.id
-        self.written = (*index.inputs, *table.primary.columns)
-        """The columns that decide on a row's entry."""
-        self._prefix = index_prefix(table.id, index.id)
-        self._key_of = key_of
-        self._skipped = len(index_prefix(table.id, table.primary.id))
+        super().__init__(table, index, key_of)
         self._dimensions = table.column_at(index.columns[0]).typmod
         # After a change of the column's type, the centroids may have other dimensions.
         self._centroids = [code for code in index.centroids if len(code) == 4 + self._dimensions]
@@ -92,9 +87,9 @@ class VectorCodec:
     def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:
         """Return a row's entry, if it has one."""
         value = row[self.index.columns[0]]
-        if value is None or (self.index.where >= 0 and row[self.index.where] is not True):
+        if value is None or (own := self._own_key(row)) is None:
             return {}
-        own, code = self._key_of(row)[self._skipped :], quantize(load(value))
+        code = quantize(load(value))
         number = int(self._remoteness(code).argmin()) if self.lists > 1 else 0
         return {self._prefix + encode_int(number) + own: pack_row((code, own))}
 
