@@ -290,3 +290,24 @@ def test_collations_come_back_and_are_not_mixed(one, other, tmp_path):
     assert rows(other, "SELECT count(*) FROM pg_collation WHERE collname = 'de'") == [(1,)]
     other.execute("CREATE DATABASE d LOCALE_PROVIDER icu ICU_LOCALE 'en'")
     assert code(other, f"RESTORE TABLE t FROM LATEST IN '{tmp_path}' WITH into_db = 'd'") == "42P21"
+
+
+@pytest.mark.parametrize("target", ["DATABASE defaultdb", "TABLE p, c"])
+def test_disabled_foreign_keys_stay_disabled(one, other, tmp_path, target):
+    one.execute(
+        "CREATE TABLE p (k int PRIMARY KEY); CREATE TABLE c (off int REFERENCES p, gone int REFERENCES p);"
+        "ALTER TABLE c DISABLE TRIGGER ALL; ALTER TABLE p DISABLE TRIGGER ALL; ALTER TABLE c DROP gone;"
+        "ALTER TABLE c ADD later int REFERENCES p; INSERT INTO p VALUES (1); INSERT INTO c VALUES (1), (7)"
+    )
+    one.execute(f"BACKUP {target} INTO '{tmp_path}'")
+    other.execute("CREATE TABLE shifts_ids (k int PRIMARY KEY); DROP TABLE shifts_ids")
+    other.execute(f"RESTORE FROM '{tmp_path}'")
+    other.execute("INSERT INTO c VALUES (8); DELETE FROM p")
+    assert rows(other, "SELECT off FROM c ORDER BY 1") == [(1,), (7,), (8,)]
+    assert code(other, "INSERT INTO c VALUES (NULL, 9)") == "23503"
+    other.execute("ALTER TABLE c ENABLE TRIGGER ALL")
+    assert code(other, "INSERT INTO c VALUES (9)") == "23503"
+    other.execute("DROP TABLE c, p")
+    other.execute(f"RESTORE TABLE p FROM '{tmp_path}'")
+    other.execute("CREATE TABLE c (k int REFERENCES p); INSERT INTO c VALUES (1)")
+    assert code(other, "DELETE FROM p") == "23503"

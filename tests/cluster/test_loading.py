@@ -88,14 +88,14 @@ def test_older_members_keep_foreign_keys_in_force_and_export_nothing() -> None:
 
 
 @pytest.mark.process
-def test_a_forced_drop_ends_the_sessions_of_the_database(tmp_path: Path) -> None:
+def test_a_forced_drop_ends_the_sessions_of_the_database_on_another_node(tmp_path: Path) -> None:
     with (
-        LocalCluster(tmp_path, 1) as cluster,
+        LocalCluster(tmp_path, 2) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as admin,
     ):
         admin.execute("CREATE ROLE ann CREATEDB")
         admin.execute("CREATE DATABASE shop OWNER ann")
-        with closing(psycopg.connect(cluster.nodes[0].url, dbname="shop")) as user:
+        with closing(psycopg.connect(cluster.nodes[1].url, dbname="shop")) as user:
             user.execute("CREATE TABLE t (k int)")
             user.commit()
             admin.execute("SET ROLE ann")

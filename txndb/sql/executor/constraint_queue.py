@@ -88,14 +88,16 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
     at_once = []
     table = codec.table
     for desc in sorted(table.foreign_keys, key=lambda desc: desc.id):
-        if desc.id in table.disabled_key_ids or (
-            old and not _is_assigned(tested_columns(table, desc), old, new)
-        ):
+        tested = tested_columns(table, desc)
+        if desc.id in table.disabled_key_ids or (old and not _is_assigned(tested, old, new)):
             continue
         reference = reference_of(x.catalog, table, desc)
         if x.deferred.is_deferred(reference.desc.id, reference.desc.deferral):
-            keys = tuple(codec.key_of(row) for row in new)
-            x.deferred.waiting.append(PendingCheck(reference.desc.id, codec.table.id, keys))
+            changed = (
+                row for i, row in enumerate(new) if not old or any(old[i][p] != row[p] for p in tested)
+            )
+            if keys := tuple(map(codec.key_of, changed)):
+                x.deferred.waiting.append(PendingCheck(reference.desc.id, codec.table.id, keys))
         else:
             at_once.append(reference)
     if not at_once:

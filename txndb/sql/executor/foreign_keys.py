@@ -520,7 +520,7 @@ async def check_children(
             rows = [
                 (i, new[i])
                 for i in piece
-                if (not old or any(old[i][p] is not new[i][p] for p in columns)) and reference.refers(new[i])
+                if (not old or any(old[i][p] != new[i][p] for p in columns)) and reference.refers(new[i])
             ]
             keys = reference.keys_of([row for _, row in rows])
             for (i, row), key in zip(rows, keys, strict=True):
