@@ -50,7 +50,11 @@ ERRORS = {
     "22003": ("'[3e38]'::vector + '[3e38]'", "'[1e-37]'::vector * '[1e-37]'"),
     "22004": ("'{NULL}'::real[]::vector",),
     "22023": ("'[1]'::vector(0)", "'[1]'::vector(16001)"),
-    "54000": ("array_fill(0, ARRAY[16001])::vector", "crypt('a', gen_salt('bf', 13))"),
+    "54000": (
+        "array_fill(0, ARRAY[16001])::vector",
+        "crypt('a', gen_salt('bf', 13))",
+        "normalize('a' || repeat(chr(769) || chr(790), 501))",
+    ),
     "42601": ("'a=>'::hstore", "'a'::hstore", "'a=>\"b'::hstore"),
     "0A000": ("gen_salt('des')",),
 }

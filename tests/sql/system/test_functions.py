@@ -292,3 +292,30 @@ def test_exists_is_false_where_the_filter_keeps_nothing() -> None:
         ]
 
     assert asyncio.run(story()) == ["t", "f"]
+
+
+@pytest.mark.parametrize(
+    ("expression", "code"),
+    [
+        ("repeat('a.', 9000)::regtype", "42622"),
+        ("('f(' || repeat('a', 20000) || ')')::regprocedure", "42622"),
+        ("pg_get_object_address('type', '{12345}', '{}')", "42704"),
+    ],
+)
+def test_a_bad_name_is_refused(expression: str, code: str) -> None:
+    with pytest.raises(TxndbError) as raised:
+        asyncio.run(_values(expression))
+    assert raised.value.code == code
+
+
+def test_the_type_of_an_extension_that_is_not_installed_is_listed_while_a_column_has_it() -> None:
+    async def run() -> None:
+        session = await make_session()
+        probe = "(SELECT (count(*), to_regtype('vector')) FROM pg_type WHERE typname = 'vector')"
+        assert await value(session, probe) == "(0,)"
+        await session.execute("CREATE TABLE t (v vector[])")
+        assert await value(session, probe) == "(1,vector)"
+        await session.execute("ALTER TABLE t DROP v")
+        assert await value(session, probe) == "(0,)"
+
+    asyncio.run(run())

@@ -15,13 +15,15 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.coerce import retype, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import node
-from txndb.sql.catalog.descriptors import CollationDesc
+from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, recorded
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import (
     Aggregate,
     Call,
     Case,
     Coalesce,
+    Col,
     Expr,
     Let,
     MakeArray,
@@ -29,7 +31,14 @@ from txndb.sql.plan.expr import (
     Subscript,
     WindowCall,
 )
-from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, derived
+from txndb.sql.types.collations import (
+    CODE_POINT_COLLATIONS,
+    DEFAULT,
+    INDETERMINATE,
+    Collation,
+    built_in,
+    derived,
+)
 from txndb.sql.types.core import NAME, UNKNOWN
 
 _COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
@@ -87,6 +96,24 @@ def with_derived_collation(st: BindContext, expr: Expr) -> Expr:
     parts = expr.args if isinstance(expr, Aggregate | WindowCall) else expr.children()
     found = derived(_collations_in(parts)) or _default_for(st, (expr, *parts))
     return expr if found is None else replace(expr, type=expr.type.with_collation(found))
+
+
+def recorded_collation(catalog: Catalog, column: ColumnDesc) -> int:
+    """Return the oid of the collation that a column or its domain declares although it changes no order, or 0."""
+    domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
+    return int(recorded(column).get("attcollation") or domain.get("typcollation") or 0)
+
+
+def declared_collation(st: BindContext, expr: Expr) -> Collation | None:
+    """Return the collation that COLLATION FOR reports. Types leave out that of a column if it changes no order."""
+    if expr.type.collation is not None or not expr.type.is_collatable:
+        return expr.type.collation
+    if not isinstance(expr, Col):
+        return derived(declared_collation(st, part) for part in expr.children())
+    table_id, number = st.origins.get(expr.id, (0, 0))
+    table = st.catalog.by_id(table_id)
+    oid = isinstance(table, TableDesc) and recorded_collation(st.catalog, table.column_at(number - 1))
+    return next((Collation(name) for name, known in CODE_POINT_COLLATIONS.items() if known == oid), None)
 
 
 def _default_for(st: BindContext, exprs: Sequence[Expr]) -> Collation | None:

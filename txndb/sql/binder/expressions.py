@@ -45,6 +45,7 @@ from txndb.sql.binder.user_aggregates import as_aggregate
 from txndb.sql.binder.windows import Windows, bind_call
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.arrays import accumulated
+from txndb.sql.functions.hstore import POPULATING
 from txndb.sql.functions.registry import ORDERED_SETS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
@@ -163,6 +164,8 @@ class ExprBinder:
             raise
         if st.used_extension or (isinstance(node, ast.Qualifiable) and node.schema):
             fns.note_member(st, node)
+            if isinstance(bound, Call) and bound.name in POPULATING:
+                bound = self.in_domain(bound, 0)
         st.used_extension = outer
         return bound
 

@@ -12,7 +12,7 @@ from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_err
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
-from txndb.sql.binder.collations import check_search, collated, with_derived_collation
+from txndb.sql.binder.collations import check_search, collated, declared_collation, with_derived_collation
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.extensions import extension_schema
@@ -232,7 +232,10 @@ def make_function(
 
 
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:
-    fn = found.fn(tuple(arg.type for arg in args)) if isinstance(found.fn, Generic) else found.fn
+    given = tuple(arg.type for arg in args)
+    if name == "pg_collation_for":
+        given = (given[0].with_collation(declared_collation(st, args[0])),)
+    fn = found.fn(given) if isinstance(found.fn, Generic) else found.fn
 
     def with_session(context: Any, *values: Any) -> Any:
         return fn(context.session, *values)

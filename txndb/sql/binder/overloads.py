@@ -133,12 +133,26 @@ def choose_overload(
     names = argument_names(call)
     visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
+    if _is_not_installed(st, call.name[-1]) and (found := _best(call, candidates, actual, domains)):
+        return found
     may_be_built_in = len(call.name) == 1 or (
         call.name[-1] in FUNCTION_EXTENSIONS and may_name_built_in(st.naming, call.name)
     )
     if may_be_built_in and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
         candidates.append(Overload(None, own, rank=_built_in_rank(st, call)))
+    return _best(call, candidates, actual, domains)
 
+
+def _is_not_installed(st: BindContext, name: str) -> bool:
+    """Whether only an extension that the database lacks has built-in functions of this name."""
+    return name in EXTENSION_NAMES and not st.catalog.extension(
+        st.info.database_id, FUNCTION_EXTENSIONS[name]
+    )
+
+
+def _best(
+    call: ast.FunctionCall, candidates: list[Overload], actual: list[SqlType], domains: Sequence[int]
+) -> Overload | None:
     def precedence(one: Overload) -> tuple[int, float, bool]:
         declared = [one.function.arguments[at].domain_id for at in one.places] if one.function else domains
         return sum(a != b for a, b in zip(declared, domains, strict=True)), one.rank, one.spread

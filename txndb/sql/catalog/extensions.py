@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
-from txndb.sql.functions.extensions import STATEMENTS
+from txndb.sql.functions.extensions import EXTENSIONS, STATEMENTS
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.types.core import TYPE_EXTENSIONS, format_type, type_by_oid, type_extension
 from txndb.sql.types.text.strings import quote_ident
@@ -24,6 +25,20 @@ def extension_schema(context: CatalogContext, extension: str, default: str = "pu
         return default
     schema = context.catalog.by_id(found.schema_id)
     return "pg_catalog" if found.schema_id == PG_CATALOG_OID or schema is None else schema.name
+
+
+def unlisted_extensions(catalog: Catalog, database_id: int) -> set[str]:
+    """Return the extensions whose members the system catalog leaves out. Clients take a member that they find there as
+    a sign that its extension is installed."""
+    return {
+        name
+        for name, one in EXTENSIONS.items()
+        if not (
+            one.is_always_listed
+            or catalog.extension(database_id, name)
+            or catalog.users_of(database_id, name)
+        )
+    }
 
 
 def schemas_before(context: CatalogContext, extension: str, path: Sequence[str]) -> Sequence[str]:

@@ -14,21 +14,31 @@ from txndb.sql.catalog.descriptors import (
     CollationDesc,
     Descriptor,
     FunctionDesc,
+    RoleDesc,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.extensions import member_relation, names_member_type, schemas_before, type_prefix
+from txndb.sql.catalog.extensions import (
+    member_relation,
+    names_member_type,
+    schemas_before,
+    type_prefix,
+    unlisted_extensions,
+)
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, CatalogContext
 from txndb.sql.parse import ast
 from txndb.sql.parse.parser import parse_type_name
+from txndb.sql.parse.tokens import fold, truncate_identifier
 from txndb.sql.types.collations import CODE_POINT_COLLATIONS, built_in, built_in_by_oid
+from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.core import (
+    OID,
     TYPE_EXTENSIONS,
     USER_TYPES,
     find_type,
@@ -38,11 +48,14 @@ from txndb.sql.types.core import (
     type_owner,
 )
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sql.types.textio import text_parser
 
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
 _SIGNATURE = re.compile(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
 
 INFORMATION_SCHEMA_OID = 13000
+NAME_CHARACTERS_MAX = 16_384
+"""Names are parsed without a pause. This fits a function with 100 arguments whose types have the longest names."""
 
 
 def split_name(text: str) -> list[str]:
@@ -53,7 +66,7 @@ def split_name(text: str) -> list[str]:
         found = _PART.match(text, at)
         if found is None:
             raise sql_error("42602", "invalid name syntax")
-        parts.append(found[1].replace('""', '"') if found[1] is not None else found[2].lower())
+        parts.append(fold(found[2]) if found[1] is None else truncate_identifier(found[1].replace('""', '"')))
         at = found.end()
         if not found[3]:
             return parts
@@ -137,8 +150,10 @@ class CatalogNames:
         self.context = context
 
     def oid_of(self, kind: str, name: str) -> int:
+        if len(name) > NAME_CHARACTERS_MAX:
+            raise sql_error("42622", f"the input of {kind} has at most {NAME_CHARACTERS_MAX} characters")
         if name.isascii() and name.isdigit():
-            return int(name)
+            return int(text_parser(OID)(name, DEFAULT_CONTEXT))
         if name == "-":
             return 0
         match kind:
@@ -180,20 +195,23 @@ class CatalogNames:
         context, written = self.context, parse_type_name(text)
         parts, array = self._in_this_database(written.parts), int(bool(written.array_dims))
         *schemas, name = parts
-        extension = TYPE_EXTENSIONS.get(name)
+        element = name.removeprefix("_")
+        extension = TYPE_EXTENSIONS.get(element)
         is_built_in = is_type_name(name) and schemas in ([], ["pg_catalog"])
         if not is_built_in:
             if (oid := _user_type_oid(context, parts)) is not None:
                 return oid + array
-            if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, name[1:]))):
+            if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, element))):
                 return oid + 1
             if not names_member_type(context, parts):
                 raise sql_error("42704", f'type "{".".join(parts)}{"[]" * array}" does not exist')
         for schema in (
             schemas_before(context, extension, context.info.search_path) if extension and not schemas else ()
         ):
-            if stored := find_stored_type(context, (schema, name)):
-                return stored.oid + array
+            if oid := _user_type_oid(context, (schema, element)):
+                return oid + (array or element != name)
+        if extension and extension in unlisted_extensions(context.catalog, context.info.database_id):
+            raise sql_error("42704", f'type "{name}" does not exist')
         modifiers = [
             one.value
             for one in written.modifiers
@@ -315,7 +333,7 @@ class CatalogNames:
                 return quote_ident(found.name) if isinstance(found, SchemaDesc) else None
             case "regrole":
                 role = by_oid(self.context, oid)
-                return quote_ident(role.name) if role is not None else None
+                return quote_ident(role.name) if isinstance(role, RoleDesc) else None
         return None
 
     def _relation_name(self, oid: int) -> str | None:

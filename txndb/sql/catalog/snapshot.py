@@ -307,9 +307,9 @@ class Catalog:
         """Return the objects in a schema, by id. They are tracked as by `dependents`."""
         return self._dependents(members_of(database_id, schema_id))
 
-    def users_of(self, extension: ExtensionDesc) -> list[Descriptor]:
+    def users_of(self, database_id: int, extension: str) -> list[Descriptor]:
         """Return the objects that use a member of an extension, by id. They are tracked as by `dependents`."""
-        return self._dependents(members_of(extension.database_id, EXTENSIONS[extension.name].id))
+        return self._dependents(members_of(database_id, EXTENSIONS[extension].id))
 
     def dependency_keys(self, found: Descriptor | None) -> set[str]:
         """Return the keys of the sets of dependents that an object of this catalog is in."""

@@ -71,7 +71,7 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
             Edge(Address(one.id), address) for one in c.catalog.in_schema(c.info.database_id, found.id)
         )
     if isinstance(found, ExtensionDesc):
-        edges = (edge for one in c.catalog.users_of(found) for edge in edges_of(one))
+        edges = (edge for one in c.catalog.users_of(found.database_id, found.name) for edge in edges_of(one))
         yield from (edge for edge in edges if edge.target.object_id == EXTENSIONS[found.name].id)
     if address.part not in ("", "column", "index") or isinstance(found, SchemaDesc):
         return

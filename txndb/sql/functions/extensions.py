@@ -161,6 +161,8 @@ class Extension:
     since: int = Since.SCHEMA_OBJECTS
     trusted: bool = True
     """Whether a role that is no superuser may install it."""
+    is_always_listed: bool = True
+    """Whether the system catalog has its members even in a database that has neither installed nor used it."""
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")
@@ -172,7 +174,7 @@ STATEMENTS: Final = Extension(
     since=Since.STATISTICS,
     trusted=False,
 )
-_added: Final = partial(Extension, since=Since.EXTENSION_TYPES)
+_added: Final = partial(Extension, since=Since.EXTENSION_TYPES, is_always_listed=False)
 _AVAILABLE: Final = (
     PLPGSQL,
     STATEMENTS,

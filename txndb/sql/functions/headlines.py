@@ -67,12 +67,17 @@ class _Text:
     """The tokens of a text, of which the hits are those that the query names."""
 
     def __init__(self, oid: int, text: str, query: Query, options: Options) -> None:
-        self.tokens, self._query, self._options = list(words.tokens(oid, text)), query, options
+        self._query, self._options = query, options
         named = [one for one in queries.nodes(query) if isinstance(one, Lexeme)]
         whole, prefixes = {one.text for one in named}, tuple(one.text for one in named if one.prefix)
-        self._is_hit = [
-            bool(t.lexeme) and (t.lexeme in whole or t.lexeme.startswith(prefixes)) for t in self.tokens
-        ]
+        self.tokens: list[words.Token] = []
+        self._is_hit: list[bool] = []
+        for token in words.tokens(oid, text):
+            yield_point()
+            self.tokens.append(token)
+            self._is_hit.append(
+                bool(token.lexeme) and (token.lexeme in whole or token.lexeme.startswith(prefixes))
+            )
         self._hits = [at for at, is_hit in enumerate(self._is_hit) if is_hit]
         self._words = [0, *accumulate(token.kind in ("word", "number", "markup") for token in self.tokens)]
         self._positions = list(accumulate(token.kind in ("word", "number", "whole") for token in self.tokens))
@@ -188,7 +193,6 @@ class _Text:
 
 def headline(oid: int, text: str, query: str, options: str = "") -> str:
     given = _options(options)
-    yield_point(len(text) // 4)
     found = _Text(oid, text, _without_weights(queries.load(query)), given)
     if given.maxfragments:
         return found.show(found.fragments())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from json.encoder import encode_basestring
-from typing import Any
+from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import (
@@ -26,6 +26,9 @@ from txndb.sql.types.nested.records import class_of, field_names, field_types
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.textio import text_formatter, text_parser
 
+POPULATING: Final = ("#=", "populate_record")
+"""The operator and the function that read fields from texts. The binder checks the domains of these fields."""
+
 
 def fetch(value: str, key: str) -> str | None:
     return load(value).get(key)
@@ -40,7 +43,11 @@ def assign(value: str | None, item: str | None, key: str | None) -> str:
 
 def _fetch_all(value: str, keys: list[Any]) -> list[Any]:
     pairs: dict[Any, Any] = load(value)
-    return [_fetch_all(value, key) if isinstance(key, list) else pairs.get(key) for key in keys]
+
+    def items(part: list[Any]) -> list[Any]:
+        return [items(key) if isinstance(key, list) else pairs.get(key) for key in part]
+
+    return items(keys)
 
 
 def _keys(keys: Any) -> set[str]:
@@ -135,7 +142,7 @@ def _operators() -> Iterator[Builtin]:
     yield from _both("-", "delete", keys, HSTORE, _without)
     yield from _both("%%", "hstore_to_array", (HSTORE,), TEXT_ARRAY, _flat)
     yield from _both("%#", "hstore_to_matrix", (HSTORE,), TEXT_ARRAY, _matrix)
-    for kind, name in ((Operator, "#="), (Function, "populate_record")):
+    for kind, name in zip((Operator, Function), POPULATING, strict=True):
         yield kind(
             name, (ANYELEMENT, HSTORE), ANYELEMENT, with_types(_populate), strict=False, needs="session"
         )

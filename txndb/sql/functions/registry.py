@@ -108,7 +108,7 @@ FUNCTION_EXTENSIONS: Final = {"gen_random_uuid": "pgcrypto"} | {
 }
 """The extension that has a function of each name. pg_catalog has some of these names too."""
 EXTENSION_NAMES: Final = frozenset(
-    name for name, found in FUNCTIONS.items() if all(one.extension for one in found)
+    name for name, found in (SET_FUNCTIONS | FUNCTIONS).items() if all(one.extension for one in found)
 )
 """The names of the functions that only an extension has."""
 

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
+import regex
+
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import (
     Builtin,
@@ -56,9 +58,19 @@ def _format(types: Types, ctx: EvalContext, template: str | None, *values: Any) 
     return None if template is None else strings.format_sql(template, _outputs(types[1:], ctx, values))
 
 
+MARKS_MAX: Final = 1000
+"""Normalization sorts each run of combining marks in quadratic time, and cannot pause."""
+_MARK: Final = r"[\p{M}\p{Grapheme_Extend}]"
+_MANY_MARKS: Final = regex.compile(rf"(?<!{_MARK}){_MARK}{{{MARKS_MAX + 1}}}")
+
+
 def _normalize(value: str, form: str = "NFC") -> str:
     for known in ("NFC", "NFD", "NFKC", "NFKD"):
         if form.upper() == known:
+            if len(value) > MARKS_MAX and not value.isascii() and _MANY_MARKS.search(value):
+                raise sql_error(
+                    "54000", f"a text to be normalized has at most {MARKS_MAX} combining marks in a row"
+                )
             return unicodedata.normalize(known, value)
     raise sql_error("22023", f"invalid normalization form: {form}")
 

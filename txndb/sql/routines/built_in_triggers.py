@@ -35,7 +35,7 @@ def update_search_column(firing: TriggerEvent) -> Record:
     if firing.old is not None and not is_assigned and all(row[at] == firing.old[at] for at in places):
         return row
     cells: list[Any] = list(row)
-    cells[place] = words.to_vector(oid, " ".join(row[at] for at in places if row[at] is not None))
+    cells[place] = words.to_vector(oid, *(row[at] for at in places if row[at] is not None), gap=0)
     return type(row)(cells)
 
 

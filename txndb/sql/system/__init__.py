@@ -117,7 +117,10 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         **information_schema_acl.MAKERS,
         **information_schema_types.MAKERS,
         **information_schema_usage.MAKERS,
-        "pg_aggregate": lambda view: (*builtins.pg_aggregate(), *routines.stored_aggregates(builtins, view)),
+        "pg_aggregate": lambda view: (
+            *builtins.pg_aggregate(view),
+            *routines.stored_aggregates(builtins, view),
+        ),
         "pg_proc": lambda view: (*builtins.pg_proc(view), *routines.stored_procs(view)),
         "pg_depend": partial(dependencies.pg_depend, builtins),
         "pg_type": builtins.pg_type,

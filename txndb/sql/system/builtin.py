@@ -57,7 +57,7 @@ from txndb.sql.types.core import (
     type_extension,
 )
 from txndb.sql.types.core import INTERNAL as INTERNAL_TYPE
-from txndb.sql.types.operator_classes import CLASSES
+from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS
 
 INTERNAL: Final = 12
 _HASHED_OIDS: Final = range(6400, 13500)
@@ -274,9 +274,13 @@ class Builtins:
         found = self.by_name.get(name)
         return found[0].oid if found else 0
 
+    def _listed(self, view: View | None) -> Iterator[Function]:
+        unlisted = view.unlisted if view else ()
+        return (f for f in self.functions if f.extension not in unlisted)
+
     def pg_proc(self, view: View | None = None) -> Iterator[Row]:
         """List the functions of pg_catalog, or with a view those of extensions, whose schemas it determines."""
-        for f in (f for f in self.functions if bool(f.extension) == bool(view)):
+        for f in (f for f in self._listed(view) if bool(f.extension) == bool(view)):
             yield {
                 "oid": f.oid,
                 "proname": f.name,
@@ -297,9 +301,9 @@ class Builtins:
                 "prosrc": "aggregate_dummy" if f.kind == "a" else f.name,
             }
 
-    def pg_aggregate(self) -> Iterator[Row]:
+    def pg_aggregate(self, view: View) -> Iterator[Row]:
         """List the built-in aggregates, whose state has no SQL type."""
-        for f in self.functions:
+        for f in self._listed(view):
             if f.kind == "a":
                 yield {"aggfnoid": f.oid, "aggkind": "n", "aggfinalmodify": "r", "aggmfinalmodify": "r"}
 
@@ -338,8 +342,10 @@ class Builtins:
         }
 
     def pg_type(self, view: View) -> Iterator[Row]:
+        unlisted = view.unlisted
         for one in all_types():
-            yield self._type_row(one.oid, one.name, member_namespace(view, type_extension(one.oid)))
+            if (extension := type_extension(one.oid)) not in unlisted:
+                yield self._type_row(one.oid, one.name, member_namespace(view, extension))
         for oid, relation in enumerate(view.relations, FIRST_SYSTEM_ROW_TYPE):
             schema_id = PG_CATALOG_OID if relation.schema == "pg_catalog" else INFORMATION_SCHEMA_OID
             row = self._type_row(ROW_TYPES, relation.name, schema_id)
@@ -408,7 +414,8 @@ def operator_oid(operator: Operator) -> int:
 
 
 def pg_operator(view: View) -> Iterator[Row]:
-    for operator in chain.from_iterable(OPERATORS.values()):
+    unlisted = view.unlisted
+    for operator in (one for one in chain(*OPERATORS.values()) if one.extension not in unlisted):
         args, result = operator.args, operator.result.oid
         yield {
             "oid": operator_oid(operator),
@@ -425,9 +432,12 @@ def pg_operator(view: View) -> Iterator[Row]:
 def pg_cast(view: View) -> Iterator[Row]:
     """An oid is a hash of the two types, or the next free one. pg_dump would dump a cast with the oid of a user's."""
     taken: set[int] = set()
+    unlisted = view.unlisted
     for source, target, context, changes in sorted(all_casts()):
         first = 1 + zlib.crc32(f"{source}::{target}".encode()) % _HASHED_OIDS.stop
         taken.add(oid := next(one for one in count(first) if one not in taken))
+        if unlisted & {type_extension(source), type_extension(target)}:
+            continue
         yield {
             "oid": oid,
             "castsource": source,
@@ -443,7 +453,9 @@ def pg_opclass(view: View) -> Iterator[Row]:
         (oid, "btree", name, family, type_oid, True, "")
         for oid, name, family, type_oid, _ in OPERATOR_CLASSES
     ]
-    rows += [(c.oid, c.method, c.name, 0, c.type_oid, c.is_default, c.extension) for c in CLASSES.values()]
+    unlisted = view.unlisted
+    listed = (one for one in CLASSES.values() if one.extension not in unlisted)
+    rows += [(c.oid, c.method, c.name, 0, c.type_oid, c.is_default, c.extension) for c in listed]
     rows += [
         (oid, "btree", name, 0, 1042 if "bpchar" in name else 25, False, "")
         for name, oid in PATTERN_CLASSES.items()
@@ -475,7 +487,8 @@ def pg_opfamily(view: View) -> Iterator[Row]:
 def pg_am(view: View) -> Iterator[Row]:
     yield {"oid": 2, "amname": "heap", "amtype": "t"}
     for name, oid in INDEX_METHODS.items():
-        yield {"oid": oid, "amname": name, "amtype": "i"}
+        if name not in VECTOR_METHODS or "vector" not in view.unlisted:
+            yield {"oid": oid, "amname": name, "amtype": "i"}
 
 
 LANGUAGES: Final = {"internal": INTERNAL, "sql": 14, "plpgsql": 13540}

@@ -15,7 +15,15 @@ from typing import Any, Final
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.acl.lists import item_text
-from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import (
+    AclItem,
+    IndexDesc,
+    RoleDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    ViewDesc,
+)
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
 from txndb.sql.catalog.parameters import SETTINGS, boolean
@@ -244,7 +252,7 @@ def _stored_expression(context: CatalogContext, owner: Any, kind: str, key: int,
 
 def _role_name(context: CatalogContext, oid: int) -> str:
     role = by_oid(context, oid)
-    return role.name if role is not None else f"unknown (OID={oid})"
+    return role.name if isinstance(role, RoleDesc) else f"unknown (OID={oid})"
 
 
 # --- names to oids

@@ -52,7 +52,8 @@ def _shown(context: CatalogContext, kind: str, oid: int) -> str:
 
 def _qualified_type(context: CatalogContext, oid: int) -> str:
     """Return a type's name with its schema, unless it is a key word of SQL."""
-    row = rows_by(context, "pg_type")[oid]
+    if (row := rows_by(context, "pg_type").get(oid)) is None:
+        raise sql_error("42704", f"type with OID {oid} does not exist")
     if row["typelem"] and not row["typarray"]:
         return _qualified_type(context, row["typelem"]) + "[]"
     name, known = row["typname"], DEFINITIONS.get(oid)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
+from txndb.sql.binder.collations import recorded_collation
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import acl_of
@@ -256,9 +257,7 @@ def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
     """Return the oid of a column's collation: its own, its domain's or its type's. It is 0 if the type has none."""
     if column.collation is not None:
         return column.collation.oid
-    domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
-    given = recorded(column).get("attcollation") or domain.get("typcollation")
-    return given or type_facts(column.type_oid).collation
+    return recorded_collation(catalog, column) or type_facts(column.type_oid).collation
 
 
 def pg_attribute(view: View) -> Iterator[Row]:

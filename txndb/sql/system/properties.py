@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.sql.catalog.descriptors import INDEX_METHODS, TableDesc, ViewDesc
+from msgspec.structs import replace
+
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.targets import simple_source
+from txndb.sql.binder.views import query_of_view
+from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, TableDesc, ViewDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.functions import find_index
+from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.core import BOOL, INT2, INT4, OID, REGCLASS, TEXT
 
 _OF_METHODS: Final = words("can_order can_unique can_multi_col can_exclude can_include")
@@ -67,7 +73,18 @@ def _accepted_events(
     events = {e for one in found.triggers if with_triggers and one.timing == "INSTEAD" for e in one.events}
     if found.writable and (column is None or column - 1 in found.writable):
         events |= _EVENT_BITS.keys()
+    elif _accepted_events(context, _source_id(context, found), with_triggers) & _EVENT_BITS["DELETE"]:
+        events.add("DELETE")  # It needs no plain column.
     return sum(_EVENT_BITS[event] for event in events)
+
+
+def _source_id(context: CatalogContext, view: ViewDesc) -> int:
+    """Return the id of the stored relation whose rows a view maps one to one, or 0."""
+    st = BindContext(
+        context.catalog, replace(context.info, role_id=ROOT_ROLE_ID), context.virtual, [], DEFAULT_CONTEXT
+    )
+    source = simple_source(st, query_of_view(st, view))
+    return getattr(source and st.find_relation(source.name), "id", 0)
 
 
 def _is_column_updatable(context: CatalogContext, oid: int, number: int, with_triggers: bool) -> bool:

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import InternalError
+from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
@@ -64,6 +65,11 @@ class View(msgspec.Struct, frozen=True, eq=False):
         return tuple(
             one for one in self.defined if not one.extension or self.catalog.extension(here, one.extension)
         )
+
+    @property
+    def unlisted(self) -> set[str]:
+        """Return the extensions whose members have no rows."""
+        return unlisted_extensions(self.catalog, self.info.database_id)
 
     @property
     def context(self) -> CatalogContext:

@@ -24,6 +24,7 @@ from txndb.sql.types.core import (
     INT8,
     INTERVAL,
     MULTIRANGES,
+    OID,
     RANGE_ELEMENTS,
     RECORD,
     REG_OIDS,
@@ -64,7 +65,7 @@ def _reg_parser(kind: str) -> Parser:
         if text == "-":
             return 0
         if text.isascii() and text.isdigit():
-            return int(text)
+            return int(text_parser(OID)(text, ctx))
         if ctx.names is None:
             raise sql_error("0A000", f"{kind} needs a catalog to resolve {text!r}")
         return ctx.names.oid_of(kind, text)

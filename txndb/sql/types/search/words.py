@@ -63,10 +63,14 @@ def _split(text: str) -> list[regex.Match[str]]:
         raise sql_error("54001", "the text takes too long to be split into words") from None
 
 
+def _unquoted(name: str) -> str:
+    return ".".join(part[1:-1] if part[:1] == part[-1:] == '"' else part.lower() for part in name.split("."))
+
+
 def configuration(name: str) -> int:
     """Return the oid of a text search configuration."""
     for oid, known in CONFIGURATIONS.items():
-        if name.lower().removeprefix("pg_catalog.") in (known, str(oid)):
+        if _unquoted(name).removeprefix("pg_catalog.") in (known, str(oid)):
             return oid
     hint = f"There are {' and '.join(CONFIGURATIONS.values())}."
     raise sql_error("42704", f'text search configuration "{name}" does not exist', hint=hint)
@@ -75,7 +79,7 @@ def configuration(name: str) -> int:
 def dictionary(name: str) -> int:
     """Return the oid of a text search dictionary. That of an extension may be in any schema."""
     for oid, known in DICTIONARIES.items():
-        if name.lower().rpartition(".")[2] in (known.removeprefix("public."), str(oid)):
+        if _unquoted(name).rpartition(".")[2] in (known.removeprefix("public."), str(oid)):
             return oid
     raise sql_error("42704", f'text search dictionary "{name}" does not exist')
 
@@ -146,13 +150,13 @@ def tokens(oid: int, text: str) -> Iterator[Token]:
         yield Token("space", text[at:])
 
 
-def to_vector(oid: int, *texts: str) -> str:
-    """Implement to_tsvector. A phrase cannot span two of the texts."""
+def to_vector(oid: int, *texts: str, gap: int = 1) -> str:
+    """Implement to_tsvector. `gap` positions lie between two texts, so that no phrase spans them."""
     entries, first = [], 1
     for text in texts:
         found = list(_lexemes(oid, text))
         entries += [(lexeme, {at: 0}) for lexeme, at in zip(found, count(first)) if lexeme]
-        first += len(found) + any(found)
+        first += len(found) + gap * any(found)
     return vectors.make(entries, 255)
 
 
