@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-BINARY_VERSION: Final = 8
+BINARY_VERSION: Final = 9
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -92,3 +92,6 @@ class Since:
     """A scan's program may ask for the rows nearest to a vector."""
     BUILT_IN_TRIGGERS: Final = 8
     """A trigger may call tsvector_update_trigger, and a column may hold its configuration as a regconfig."""
+
+    HALF_VECTORS: Final = 9
+    """Columns and indexes of the type halfvec."""

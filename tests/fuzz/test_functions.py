@@ -133,6 +133,7 @@ VALUES: Final[dict[str, tuple[str, ...]]] = {
     "aclitem": ("=r/root", "root=arw*/root", ""),
     "hstore": ("", "a=>1, b=>NULL", "é=>t"),
     "vector": ("[0]", "[1,-2]", "[3e38,1e-45]"),
+    "halfvec": ("[1,2]", "[0,0]", "[65504,-6e-8]", "[1]"),
     "regdictionary": ("unaccent", "simple"),
     "money": ("0", "-92233720368547758.08", "$1,234.50"),
     "macaddr": ("08:00:2b:01:02:03", "ffffffffffff"),

@@ -14,7 +14,7 @@ from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 from txndb.versions import BINARY_VERSION
 
-RELEASES = {1: "10eb2f9", 3: "981752a", 4: "23efe29", 5: "603c21b", 6: "c01c7b5", 7: "8ba707d"}
+RELEASES = {1: "10eb2f9", 3: "981752a", 4: "23efe29", 5: "603c21b", 6: "c01c7b5", 7: "8ba707d", 8: "acdc7a5b"}
 """The commit of each released cluster version."""
 
 DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));

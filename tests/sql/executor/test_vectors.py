@@ -34,6 +34,14 @@ ANSWERS = {
     "'[-0]'::vector = '[0]' AND '[-2,9]'::vector < '[-1,0]' AND '[1]'::vector < '[1,0]'": "t",
     "avg(v) || sum(v) FROM unnest(ARRAY['[1,2]', NULL, '[2,5]']::vector[]) v": "[1.5,3.5,3,7]",
     "avg(v) FROM unnest('{}'::vector[]) v": None,
+    "'[0.1,2049,1e-8,65519]'::halfvec": "[0.099975586,2048,0,65504]",
+    "'[2048,1]'::halfvec + '[1,1]' || ARRAY[3]::halfvec": "[2048,2,3]",
+    "'[2049]'::vector <-> '[2048]'::halfvec": "0",
+    "'[2049]'::vector::halfvec(1)::vector::real[]": "{2048}",
+    "l2_norm('[3,4]') || l2_normalize('[3,4]'::halfvec)::text": "5[0.60009766,0.7998047]",
+    "avg(v) FROM unnest(ARRAY['[0]', '[0]', '[1]']::halfvec[]) v": "[0.33325195]",
+    "binary_quantize('[1,0,1]'::halfvec)::bit(3) <~> '011'": "2",
+    "(B'1110' <%> B'0111') + jaccard_distance('00', '00')": "1.5",
 }
 ERRORS = {
     "22P02": ("'1,2'::vector", "'[1,]'::vector", "'[1_0]'::vector", "'[1] x'::vector"),
@@ -45,9 +53,13 @@ ERRORS = {
             "'[1,2]'::vector(3)",
             "'{{1}}'::real[]::vector",
         ),
+        *("'[Infinity]'::halfvec", "B'1' <~> B'10'"),
         *("'[1]'::vector <-> '[1,2]'", "avg(v) FROM unnest(ARRAY['[1]', '[1,2]']::vector[]) v"),
     ),
-    "22003": ("'[3e38]'::vector + '[3e38]'", "'[1e-37]'::vector * '[1e-37]'"),
+    "22003": (
+        *("'[3e38]'::vector + '[3e38]'", "'[1e-37]'::vector * '[1e-37]'", "'[65520]'::halfvec"),
+        *("'[65504]'::halfvec + '[16]'", "'[1e-7]'::halfvec * '[1e-7]'", "'[1e5]'::vector::halfvec"),
+    ),
     "22004": ("'{NULL}'::real[]::vector",),
     "22023": ("'[1]'::vector(0)", "'[1]'::vector(16001)"),
     "54000": (
@@ -73,9 +85,10 @@ def test_expressions():
 
 
 def test_binary_forms():
-    sent = bytes.fromhex("0002 0000 3f800000 c0200000")
-    assert embeddings.to_array(value := embeddings.VALUES.decode(sent)) == [1, -2.5]
-    assert embeddings.VALUES.encode(value) == sent
+    for name, elements in (("vector", "3f800000 c0200000"), ("halfvec", "3c00 c100")):
+        values, sent = embeddings.values_of(name), bytes.fromhex(f"0002 0000 {elements}")
+        assert embeddings.to_array(value := values.decode(sent)) == [1, -2.5]
+        assert values.encode(value) == sent
     sent = bytes.fromhex("00000002 00000001 61 ffffffff 00000001 62 00000000")
     assert hstore.load(value := hstore.VALUES.decode(sent)) == {"a": None, "b": ""}
     assert hstore.VALUES.encode(value) == sent
@@ -84,7 +97,10 @@ def test_binary_forms():
 def test_elements_are_written_as_reals_are():
     rng = np.random.default_rng(1)
     value = embeddings.make(rng.normal(size=3000).round(7) * 10.0 ** rng.integers(-6, 8, size=3000))
-    assert embeddings.VALUES.format(value) == f"[{','.join(map(format_float4, embeddings.to_array(value)))}]"
+    assert (
+        embeddings.values_of("vector").format(value)
+        == f"[{','.join(map(format_float4, embeddings.to_array(value)))}]"
+    )
 
 
 def point(rng):
@@ -113,15 +129,17 @@ async def check_searches(session, rng, operator, expected_in_plan):
             assert await outcome(session, sql.format(2)) == expected, sql
 
 
-@pytest.mark.parametrize("operator", embeddings.DISTANCES)
-def test_searches_find_what_a_sort_finds(operator, monkeypatch):
+@pytest.mark.parametrize(
+    ("type_", "operator"), [*(("vector", one) for one in embeddings.DISTANCES), ("halfvec", "<=>")]
+)
+def test_searches_find_what_a_sort_finds(type_, operator, monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
 
     async def run():
-        session = await filled(rng := Random(operator))
+        session = await filled(rng := Random(operator), f"CREATE TABLE t (k int PRIMARY KEY, v {type_}(4))")
         await check_searches(session, rng, operator, "Nearest: ")
         await session.execute(
-            f"CREATE INDEX i ON t USING hnsw (v vector_{embeddings.DISTANCES[operator]}_ops)"
+            f"CREATE INDEX i ON t USING hnsw (v {type_}_{embeddings.DISTANCES[operator]}_ops)"
         )
         await session.execute("SET enable_seqscan = off")
         await session.execute("BEGIN")
@@ -208,6 +226,13 @@ def test_older_clusters_store_nothing_new():
                 "CREATE INDEX ON t ((s::hstore))",
             ),
             "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(v, 'a.b', s)",
+        ):
+            assert (await outcome(session, sql)).error == "0A000", sql
+        database.kv.version_in_use = 8
+        await session.execute("ALTER TABLE t ADD e vector(3)")
+        for sql in (
+            "ALTER TABLE t ADD h halfvec",
+            "CREATE INDEX ON t USING hnsw ((e::halfvec(3)) halfvec_l2_ops)",
         ):
             assert (await outcome(session, sql)).error == "0A000", sql
 

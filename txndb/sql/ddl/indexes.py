@@ -120,10 +120,8 @@ def _classes(
             raise sql_error("42704", message, hint="Name one, or run CREATE EXTENSION btree_gin.")
     if method in VECTOR_METHODS and types[0].typmod < 0:
         raise sql_error("22023", "column does not have dimensions")
-    if method in VECTOR_METHODS and types[0].typmod > DIMENSIONS_MAX:
-        raise sql_error(
-            "54000", f"column cannot have more than {DIMENSIONS_MAX} dimensions for {method} index"
-        )
+    if method in VECTOR_METHODS and types[0].typmod > (most := DIMENSIONS_MAX[types[0].name]):
+        raise sql_error("54000", f"column cannot have more than {most} dimensions for {method} index")
     return tuple(one.name for one in filter(None, found))
 
 

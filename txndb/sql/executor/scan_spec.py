@@ -53,7 +53,7 @@ from txndb.sql.plan.expr import (
     Param,
     walk,
 )
-from txndb.sql.types.core import BOOL, HSTORE, TEXT, VECTOR, type_by_oid
+from txndb.sql.types.core import BOOL, HALFVEC, HSTORE, TEXT, VECTOR, type_by_oid
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.versions import Since
@@ -193,8 +193,9 @@ def _uses_collation(expr: Expr) -> bool:
 
 def _may_be_unknown(expr: Expr) -> bool:
     """Whether a leaseholder may be too old for an operation. It knows the types of the columns that it stores."""
-    newer = [one for one in (expr, *expr.children()) if one.type.oid in (HSTORE.oid, VECTOR.oid)]
-    return bool(newer and expr.children()) and not any(isinstance(one, Col) for one in newer)
+    nodes = (expr, *expr.children())
+    unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
+    return len(nodes) > 1 and not unproven.isdisjoint((HSTORE.oid, VECTOR.oid, HALFVEC.oid))
 
 
 class _Writer:

@@ -7,7 +7,7 @@ vector's code, and that rest of the key. A code is a scale and one byte for each
 the nearest centroid; the descriptor holds the centroids as codes. Without centroids there is one list.
 
 Invariant: a row's list is the same on every processor, or a delete would miss its entry. The only sums that decide on
-it are of integers below 2^24, which single precision adds exactly in any order.
+it are of integers, which are added exactly in any order: in single precision below 2^24, and otherwise in double.
 """
 
 from __future__ import annotations
@@ -23,10 +23,9 @@ from txndb.sql.executor.inverted import EntryCodec
 from txndb.sql.types.embeddings import Array, check_dimensions, dimensions, load, measure, numpy
 from txndb.txn.api import Span
 
-DIMENSIONS_MAX: Final = 2000
+DIMENSIONS_MAX: Final = {"vector": 2000, "halfvec": 4000}
 CODE_MAX: Final = 127
 CENTROID_CODE_MAX: Final = 63
-assert DIMENSIONS_MAX * CODE_MAX * CENTROID_CODE_MAX < 2**24
 ENTRY_KINDS: Final = ("bytes", "bytes")
 
 
@@ -77,7 +76,8 @@ class VectorCodec(EntryCodec):
         scales, matrix = _unpack(self._centroids)
         scales, wide = scales.astype(float), matrix.astype(float)
         squares = 0 if is_angular(self.index) else scales * scales * (wide * wide).sum(axis=1)
-        return matrix, 2 * scales, squares
+        is_exact = self._dimensions * CODE_MAX * CENTROID_CODE_MAX < 2**24
+        return matrix if is_exact else wide, 2 * scales, squares
 
     def _remoteness(self, code: bytes) -> Array:
         """Return a number for each list that grows with the distance of its centroid from a vector."""

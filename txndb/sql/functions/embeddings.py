@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+from txndb.errors import sql_error
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, skip_null
 from txndb.sql.types import embeddings
-from txndb.sql.types.core import FLOAT8, INT4, VARBIT, VECTOR
+from txndb.sql.types.core import BIT, FLOAT8, HALFVEC, INT4, VARBIT, VECTOR, SqlType
 from txndb.sql.types.embeddings import DISTANCES, dimensions, distance, elementwise, load, make
 
 
@@ -17,12 +18,12 @@ def _norm(value: bytes) -> float:
     return math.hypot(*embeddings.to_array(value))
 
 
-def _normalize(value: bytes) -> bytes:
-    return make(load(value).astype(float) / (_norm(value) or 1))
+def _normalize(name: str, value: bytes) -> bytes:
+    return make(load(value).astype(float) / (_norm(value) or 1), name)
 
 
-def _subvector(value: bytes, start: int, count: int) -> bytes:
-    return make(load(value)[max(start - 1, 0) : max(start - 1 + count, 0)])
+def _subvector(name: str, value: bytes, start: int, count: int) -> bytes:
+    return make(load(value)[max(start - 1, 0) : max(start - 1 + count, 0)], name)
 
 
 def _signs(value: bytes) -> str:
@@ -38,26 +39,51 @@ def _add_to_mean(state: list[Any] | None, value: bytes) -> list[Any]:
     return [state[0] + 1, (total + embeddings.numpy().frombuffer(state[1])).tobytes()]
 
 
-def _mean(state: list[Any] | None) -> bytes | None:
-    return None if state is None else make(embeddings.numpy().frombuffer(state[1]) / state[0])
+def _mean(name: str, state: list[Any] | None) -> bytes | None:
+    return None if state is None else make(embeddings.numpy().frombuffer(state[1]) / state[0], name)
+
+
+def _as_integers(a: str, b: str) -> tuple[int, int]:
+    if len(a) != len(b):
+        raise sql_error("22000", f"different bit lengths {len(a)} and {len(b)}")
+    return int(a or "0", 2), int(b or "0", 2)
+
+
+def _hamming(a: str, b: str) -> float:
+    left, right = _as_integers(a, b)
+    return float((left ^ right).bit_count())
+
+
+def _jaccard(a: str, b: str) -> float:
+    left, right = _as_integers(a, b)
+    return 1 - (left & right).bit_count() / ((left | right).bit_count() or 1)
+
+
+def _members_for(type_: SqlType) -> Iterator[Builtin]:
+    """Sums depend on the order of rows, so the aggregates have no `combine`."""
+    pair, name = (type_, type_), type_.name
+    for symbol, metric in DISTANCES.items():
+        yield Operator(symbol, pair, FLOAT8, partial(distance, symbol))
+        if metric != "ip":
+            yield Function(f"{metric}_distance", pair, FLOAT8, partial(distance, symbol))
+    yield Function("inner_product", pair, FLOAT8, lambda a, b: -distance("<#>", a, b))
+    yield Function(f"{name}_negative_inner_product", pair, FLOAT8, partial(distance, "<#>"))
+    for symbol, operation in (("+", "add"), ("-", "subtract"), ("*", "multiply")):
+        yield Operator(symbol, pair, type_, partial(elementwise, name, operation))
+    yield Operator("||", pair, type_, lambda a, b: make(load(a + b), name))
+    yield Function("vector_dims", (type_,), INT4, dimensions)
+    yield Function("l2_normalize", (type_,), type_, partial(_normalize, name))
+    yield Function("subvector", (type_, INT4, INT4), type_, partial(_subvector, name))
+    yield Function("binary_quantize", (type_,), VARBIT, _signs)
+    yield Aggregate("sum", (type_,), type_, skip_null(partial(elementwise, name, "add")))
+    yield Aggregate("avg", (type_,), type_, _add_to_mean, final=partial(_mean, name))
 
 
 def members() -> Iterator[Builtin]:
-    """Yield the members of the extension. Sums depend on the order of rows, so the aggregates have no `combine`."""
-    pair = (VECTOR, VECTOR)
-    for symbol, name in DISTANCES.items():
-        yield Operator(symbol, pair, FLOAT8, partial(distance, symbol))
-        if name != "ip":
-            yield Function(f"{name}_distance", pair, FLOAT8, partial(distance, symbol))
-    yield Function("inner_product", pair, FLOAT8, lambda a, b: -distance("<#>", a, b))
-    yield Function("vector_negative_inner_product", pair, FLOAT8, partial(distance, "<#>"))
-    for symbol, operation in (("+", "add"), ("-", "subtract"), ("*", "multiply")):
-        yield Operator(symbol, pair, VECTOR, partial(elementwise, operation))
-    yield Operator("||", pair, VECTOR, lambda a, b: make(load(a + b)))
-    yield Function("vector_dims", (VECTOR,), INT4, dimensions)
-    yield Function("vector_norm", (VECTOR,), FLOAT8, _norm)
-    yield Function("l2_normalize", (VECTOR,), VECTOR, _normalize)
-    yield Function("subvector", (VECTOR, INT4, INT4), VECTOR, _subvector)
-    yield Function("binary_quantize", (VECTOR,), VARBIT, _signs)
-    yield Aggregate("sum", (VECTOR,), VECTOR, skip_null(partial(elementwise, "add")))
-    yield Aggregate("avg", (VECTOR,), VECTOR, _add_to_mean, final=_mean)
+    """Yield the members of the extension."""
+    for type_, norm in ((VECTOR, "vector_norm"), (HALFVEC, "l2_norm")):
+        yield from _members_for(type_)
+        yield Function(norm, (type_,), FLOAT8, _norm)
+    for symbol, metric, fn in (("<~>", "hamming", _hamming), ("<%>", "jaccard", _jaccard)):
+        yield Operator(symbol, (BIT, BIT), FLOAT8, fn)
+        yield Function(f"{metric}_distance", (BIT, BIT), FLOAT8, fn)

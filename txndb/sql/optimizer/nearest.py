@@ -11,7 +11,7 @@ from txndb.sql.optimizer.restrictions import RestrictionFinder
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Call, Expr, columns_of, is_volatile
 from txndb.sql.plan.physical import NearestSearch
-from txndb.sql.types.core import VECTOR
+from txndb.sql.types.core import HALFVEC, VECTOR
 from txndb.sql.types.embeddings import DISTANCES
 
 
@@ -21,7 +21,7 @@ def is_distance(expr: Expr) -> bool:
         isinstance(expr, Call)
         and expr.operator
         and expr.name in DISTANCES
-        and expr.args[0].type.oid == VECTOR.oid
+        and expr.args[0].type.oid in (VECTOR.oid, HALFVEC.oid)
     )
 
 

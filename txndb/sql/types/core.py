@@ -215,11 +215,20 @@ CIDR: Final = _define(650, 651, "cidr", "I", values.CIDR)
 MACADDR: Final = _define(829, 1040, "macaddr", "U", values.MACADDR)
 MACADDR8: Final = _define(774, 775, "macaddr8", "U", values.MACADDR8)
 
-_contributed: Final = partial(_define, stored_since=Since.EXTENSION_TYPES)
-VECTOR: Final = _contributed(
-    13902, 13903, "vector", "U", embeddings.VALUES, "", embeddings.MODIFIER, extension="vector"
+
+def _vector(oid: int, name: str, since: int, preferred: bool = False) -> SqlType:
+    values, modifier = embeddings.values_of(name), embeddings.modifier_of(name)
+    return _define(
+        oid, oid + 1, name, "U", values, "", modifier, preferred, stored_since=since, extension="vector"
+    )
+
+
+VECTOR: Final = _vector(13902, "vector", Since.EXTENSION_TYPES, preferred=True)
+"""It is preferred so that a call such as `l2_normalize('[3,4]')`, which names no type, is not ambiguous."""
+HALFVEC: Final = _vector(13906, "halfvec", Since.HALF_VECTORS)
+HSTORE: Final = _define(
+    13904, 13905, "hstore", "U", hstore.VALUES, stored_since=Since.EXTENSION_TYPES, extension="hstore"
 )
-HSTORE: Final = _contributed(13904, 13905, "hstore", "U", hstore.VALUES, extension="hstore")
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)

@@ -1,14 +1,15 @@
-"""The `vector` type of pgvector: its text and binary forms, its arithmetic and its distances.
+"""The types `vector` and `halfvec` of pgvector: their text and binary forms, their arithmetic and their distances.
 
-A value is its elements as little-endian single-precision floats, all finite. NumPy is imported on first use. A distance
-is summed in single precision, as pgvector does, and is the same whether it is computed alone or in a batch.
+A value is its elements as little-endian single-precision floats, all finite. Those of a `halfvec` are rounded to half
+precision first, so that one search and one index serve both types. NumPy is imported on first use. A distance is summed
+in single precision, as pgvector does, and is the same whether it is computed alone or in a batch.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +23,8 @@ from txndb.sql.types.whitespace import BLANKS
 DIMENSIONS_MAX: Final = 16_000
 DISTANCES: Final = {"<->": "l2", "<#>": "ip", "<=>": "cosine", "<+>": "l1"}
 """The distance operators, with their names in those of the operator classes."""
+_ELEMENT_BYTES: Final = {"vector": 4, "halfvec": 2}
+"""The precision of each type, as the size of an element in its binary form."""
 _BATCH_BYTES: Final = 256 * 1024
 """Distances are computed for this much at a time, which stays in the processor's cache."""
 Array = Any
@@ -43,33 +46,39 @@ def dimensions(value: bytes) -> int:
     return len(value) // 4
 
 
-def make(elements: Sequence[float] | Array) -> bytes:
-    """Return the vector of some numbers, or raise if there is none."""
+def _rounded(name: str, elements: Sequence[float] | Array) -> Array:
+    with numpy().errstate(all="ignore"):
+        return numpy().asarray(elements, "<f4").astype(f"<f{_ELEMENT_BYTES[name]}", copy=False)
+
+
+def make(elements: Sequence[float] | Array, name: str = "vector") -> bytes:
+    """Return some numbers as a value of the type `name`, or raise if there is none."""
     np = numpy()
     if not len(elements):
-        raise sql_error("22000", "vector must have at least 1 dimension")
+        raise sql_error("22000", f"{name} must have at least 1 dimension")
     if len(elements) > DIMENSIONS_MAX:
-        raise sql_error("54000", f"vector cannot have more than {DIMENSIONS_MAX} dimensions")
-    with np.errstate(all="ignore"):
-        made = np.asarray(elements, "<f4")
-    if not np.isfinite(made).all():
-        raise sql_error(
-            "22000", f"{'NaN' if np.isnan(made).any() else 'infinite value'} not allowed in vector"
-        )
-    return bytes(made.tobytes())
+        raise sql_error("54000", f"{name} cannot have more than {DIMENSIONS_MAX} dimensions")
+    made = _rounded(name, elements)
+    if np.isnan(made).any():
+        raise sql_error("22000", f"NaN not allowed in {name}")
+    if np.isinf(made).any():
+        if name == "halfvec" and np.isfinite(elements).all():
+            raise sql_error("22003", f'"{max(elements, key=abs):g}" is out of range for type {name}')
+        raise sql_error("22000", f"infinite value not allowed in {name}")
+    return bytes(made.astype("<f4", copy=False).tobytes())
 
 
-def _parse(text: str, ctx: EvalContext) -> bytes:
+def _parse(name: str, text: str, ctx: EvalContext) -> bytes:
     body = text.strip(BLANKS)
     if body[:1] != "[" or body[-1:] != "]" or "_" in body or not body.isascii():
-        invalid_syntax("vector", text)
+        invalid_syntax(name, text)
     try:
         elements = list(map(float, body[1:-1].split(",", DIMENSIONS_MAX))) if body[1:-1].strip() else []
     except ValueError:
         if body.count(",") <= DIMENSIONS_MAX:
-            invalid_syntax("vector", text)
+            invalid_syntax(name, text)
         elements = [0.0] * (DIMENSIONS_MAX + 1)
-    return make(elements)
+    return make(elements, name)
 
 
 def _format(value: bytes) -> str:
@@ -89,14 +98,15 @@ def _format(value: bytes) -> str:
     return f"[{','.join(texts)}]".replace(".0,", ",").replace(".0]", "]")
 
 
-def _encode(value: bytes) -> bytes:
-    return struct.pack("!HH", dimensions(value), 0) + bytes(load(value).astype(">f4").tobytes())
+def _encode(name: str, value: bytes) -> bytes:
+    elements = load(value).astype(f">f{_ELEMENT_BYTES[name]}")
+    return struct.pack("!HH", len(elements), 0) + bytes(elements.tobytes())
 
 
-def _decode(data: bytes) -> bytes:
-    if len(data) != 4 + 4 * int.from_bytes(data[:2]) or data[2:4] != b"\0\0":
-        bad_binary("vector")
-    return make(numpy().frombuffer(data, ">f4", offset=4))
+def _decode(name: str, data: bytes) -> bytes:
+    if len(data) != 4 + _ELEMENT_BYTES[name] * int.from_bytes(data[:2]) or data[2:4] != b"\0\0":
+        bad_binary(name)
+    return make(numpy().frombuffer(data, f">f{_ELEMENT_BYTES[name]}", offset=4), name)
 
 
 def _order_key(value: bytes) -> bytes:
@@ -105,13 +115,13 @@ def _order_key(value: bytes) -> bytes:
     return bytes((bits ^ (bits >> 31 | -(2**31))).astype(">i4").tobytes())
 
 
-def _typmod(modifiers: Sequence[int]) -> int:
+def _typmod(name: str, modifiers: Sequence[int]) -> int:
     if len(modifiers) != 1:
         raise sql_error("22023", "invalid type modifier")
     if modifiers[0] < 1:
-        raise sql_error("22023", "dimensions for type vector must be at least 1")
+        raise sql_error("22023", f"dimensions for type {name} must be at least 1")
     if modifiers[0] > DIMENSIONS_MAX:
-        raise sql_error("22023", f"dimensions for type vector cannot exceed {DIMENSIONS_MAX}")
+        raise sql_error("22023", f"dimensions for type {name} cannot exceed {DIMENSIONS_MAX}")
     return modifiers[0]
 
 
@@ -124,18 +134,25 @@ def _fit(typmod: int, explicit: bool) -> Callable[[bytes], bytes]:
     return fit
 
 
-VALUES: Final = Representation(
-    "bytes", -1, _parse, _format, _encode, _decode, _order_key, ("bytes", _order_key)
-)
-MODIFIER: Final = Modifier(_typmod, "{}({})".format, _fit)
+def values_of(name: str) -> Representation:
+    parse, encode, decode = partial(_parse, name), partial(_encode, name), partial(_decode, name)
+    return Representation("bytes", -1, parse, _format, encode, decode, _order_key, ("bytes", _order_key))
 
 
-def of_array(elements: list[Any]) -> bytes:
+def modifier_of(name: str) -> Modifier:
+    return Modifier(partial(_typmod, name), "{}({})".format, _fit)
+
+
+def of_array(name: str, elements: list[Any]) -> bytes:
     if elements and isinstance(elements[0], list):
         raise sql_error("22000", "array must be 1-D")
     if None in elements:
         raise sql_error("22004", "array must not contain nulls")
-    return make(list(map(float, elements)))
+    return make(list(map(float, elements)), name)
+
+
+def to_half(value: bytes) -> bytes:
+    return make(load(value), "halfvec")
 
 
 def to_array(value: bytes) -> list[float]:
@@ -147,17 +164,17 @@ def check_dimensions(one: int, other: int) -> None:
         raise sql_error("22000", f"different vector dimensions {one} and {other}")
 
 
-def elementwise(operation: str, a: bytes, b: bytes) -> bytes:
+def elementwise(name: str, operation: str, a: bytes, b: bytes) -> bytes:
     """Add, subtract or multiply two vectors."""
     check_dimensions(dimensions(a), dimensions(b))
     np, left, right = numpy(), load(a), load(b)
     with np.errstate(all="ignore"):
-        made = getattr(np, operation)(left, right)
+        made = _rounded(name, getattr(np, operation)(left, right))
     if np.isinf(made).any():
         raise sql_error("22003", "value out of range: overflow")
     if operation == "multiply" and ((made == 0) & (left != 0) & (right != 0)).any():
         raise sql_error("22003", "value out of range: underflow")
-    return make(made)
+    return make(made, name)
 
 
 def measure(operator: str, matrix: Array, query: Array) -> Array:

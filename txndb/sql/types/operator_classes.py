@@ -78,6 +78,8 @@ def _all() -> Iterator[OperatorClass]:
         for oid, (symbol, metric) in enumerate(DISTANCES.items(), 14210 + 10 * at):
             name, is_default = f"vector_{metric}_ops", (method, metric) == ("ivfflat", "l2")
             yield make(oid, method, name, t.VECTOR.oid, "vector", (symbol,), is_default, "vector")
+            name, since = f"halfvec_{metric}_ops", Since.HALF_VECTORS
+            yield make(oid + 4, method, name, t.HALFVEC.oid, "vector", (symbol,), False, "vector", since)
 
 
 CLASSES: Final = {(one.method, one.name): one for one in _all()}
