@@ -1,16 +1,17 @@
 """Concurrent index builds under traffic: an index must find the same rows as a scan.
 
 This table is added to another workload's tables. Its rows are inserted, updated, moved and deleted at both isolation
-levels. Meanwhile indexes on terms, ranges, vectors and a unique expression are built, interrupted by faults, resumed
-and dropped.
+levels. Meanwhile indexes on terms, ranges, vectors, collated texts and a unique expression are built, interrupted by
+faults, resumed and dropped.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import TxndbError
+from txndb.errors import FeatureNotSupportedError, TxndbError
 from txndb.workloads.api import SqlClient
 
 _KEYS: Final = 8
@@ -26,7 +27,7 @@ _CHANGES: Final = (
 _DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_a ON tags USING gin (a)",
     "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS tags_n ON tags (abs(n))",
-    "DROP INDEX IF EXISTS tags_a, tags_n, tags_r, tags_v",
+    "DROP INDEX IF EXISTS tags_a, tags_n, tags_r, tags_v, tags_c, tags_u",
 )
 _NEWER_DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_r ON tags USING gist (int4range(n, n + k))",
@@ -44,6 +45,20 @@ _LOOKS: Final = (
     ),
 )
 """Pairs of equivalent conditions, of which only the first can use an index."""
+_COLLATIONS: Final = (
+    "CREATE COLLATION IF NOT EXISTS english (provider = icu, locale = 'en')",
+    "CREATE COLLATION IF NOT EXISTS anycase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+)
+"""A cluster refuses these before version 8, and so does a node without ICU."""
+_LETTER: Final = "substr('abcdefghijklABCDEFGHIJKL', n + 1, 1)"
+_COLLATED_DEFINITIONS: Final = (
+    f"CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_c ON tags (({_LETTER}) COLLATE english)",
+    f"CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS tags_u ON tags (({_LETTER}) COLLATE anycase)",
+)
+_COLLATED_LOOKS: Final = (
+    (f"{_LETTER} COLLATE english BETWEEN 'C' AND 'h'", "n = 14 OR n % 12 BETWEEN 3 AND 6 OR n = 7"),
+    (f"{_LETTER} COLLATE anycase BETWEEN 'A' AND 'l'", "true"),
+)
 
 
 class Tags:
@@ -52,18 +67,28 @@ class Tags:
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.problems: list[str] = []
+        self._definitions: tuple[str, ...] = _DEFINITIONS + _NEWER_DEFINITIONS
+        self._looks: tuple[tuple[str, str], ...] = _LOOKS
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single("CREATE TABLE tags (k INT PRIMARY KEY, n INT, a INT[])")
         await client.single(
             "INSERT INTO tags SELECT k, k, ARRAY[k % 2] FROM generate_series(2, 6) k", writes=True
         )
+        with suppress(FeatureNotSupportedError):
+            for sql in _COLLATIONS:
+                await client.single(sql)
+            self._definitions = _DEFINITIONS + _NEWER_DEFINITIONS + _COLLATED_DEFINITIONS
+            self._looks = _LOOKS + _COLLATED_LOOKS
+        for sql in self.rng.sample(self._definitions, 3):  # A short run would else build hardly any index.
+            with suppress(FeatureNotSupportedError):
+                await client.single(sql.replace(" CONCURRENTLY", ""), writes=True)
 
     async def change(self, client: SqlClient) -> None:
         """Change a row or an index."""
         rng = self.rng
         defines = rng.random() < _DEFINING
-        sql = rng.choice(_DEFINITIONS + _NEWER_DEFINITIONS if defines else _CHANGES)
+        sql = rng.choice(self._definitions if defines else _CHANGES)
         sql = sql.format(k=rng.randrange(_KEYS), n=rng.randrange(3 * _KEYS), tag=rng.randrange(_TAGS))
         begin = rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
 
@@ -87,7 +112,11 @@ class Tags:
             return sorted((await client.statement(f"SELECT k, n FROM tags WHERE {condition}")).rows)
 
         async def read() -> list[tuple[list[Any], list[Any]]]:
-            return [(await rows(indexed), await rows(plain)) for indexed, plain in _LOOKS]
+            scanned = [await rows(plain) for _, plain in self._looks]
+            await client.statement(
+                "SET LOCAL enable_seqscan = off"
+            )  # The planner would scan so small a table.
+            return list(zip([await rows(indexed) for indexed, _ in self._looks], scanned, strict=True))
 
         async def perform() -> None:
             for found, scanned in await client.transaction(read, "BEGIN READ ONLY"):
