@@ -63,6 +63,8 @@ ERRORS = {
     "22004": ("'{NULL}'::real[]::vector",),
     "22023": ("'[1]'::vector(0)", "'[1]'::vector(16001)"),
     "54000": (
+        "ts_headline(repeat('cat ', 70), 'cat', 'HighlightAll=1,StopSel=' || repeat('x', 1000000))",
+        "ts_headline(to_jsonb(array_fill('cat'::text, '{70}')), 'cat', 'StopSel=' || repeat('x', 1000000))",
         "array_fill(0, ARRAY[16001])::vector",
         "crypt('a', gen_salt('bf', 13))",
         "normalize('a' || repeat(chr(769) || chr(790), 501))",

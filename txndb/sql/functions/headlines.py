@@ -19,6 +19,7 @@ from txndb.sql.types.representations import INT4, parse_bool
 from txndb.sql.types.search import matching, queries, words
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import Vector
+from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 
 STEPS_MAX: Final = 200_000
 _OPTION: Final = re.compile(r"""[\s,]*+([^\s=,]++)\s*+=\s*+("(?>[^"]|"")*+"|'(?>[^']|'')*+'|[^\s,]++)""")
@@ -186,8 +187,10 @@ class _Text:
                 if token.kind == "tag" and not options.highlightall:
                     parts.append(" ")
                 elif token.kind != "whole":
-                    parts.append(options.startsel + token.text + options.stopsel if is_hit else token.text)
+                    parts += (options.startsel, token.text, options.stopsel) if is_hit else (token.text,)
             before = last
+        if sum(map(len, parts)) > TEXT_CHARACTERS_MAX:
+            too_long()
         return "".join(parts)
 
 

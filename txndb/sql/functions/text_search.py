@@ -28,6 +28,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.search import matching, queries, vectors, words
+from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 
 
 def _join(sign: str, a: str, b: str) -> str:
@@ -69,12 +70,19 @@ def _jsonb_to_vector(oid: int, value: str, wanted: str = '"string"') -> str:
 
 
 def _jsonb_headline(oid: int, value: str, query: str, options: str = "") -> str:
+    length = 0
+
     def mark(item: Any) -> Any:
+        nonlocal length
         if type(item) is dict:
             return {key: mark(one) for key, one in item.items()}
         if type(item) is list:
             return list(map(mark, item))
-        return headline(oid, item, query, options) if type(item) is str else item
+        if type(item) is str:
+            length += len(item := headline(oid, item, query, options))
+        if length > TEXT_CHARACTERS_MAX:
+            too_long()
+        return item
 
     return dump(mark(load(value)))
 
