@@ -3,7 +3,7 @@
 Three txndb nodes and three PostgreSQL servers run on this machine, one system idle while the other is measured, in
 turns, so that whatever else the machine does hits both. Clients are spread over all gateways.
 
-With `--minutes N` it runs one workload on txndb alone, and compares the last minute's throughput with the first's.
+With `--minutes N` it runs one workload on txndb for that long, and then compares that cluster with a new one, in turns.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
 CLIENTS = 18
 STEADY_MIN = 0.9
-"""The goal for the last minute's throughput, as a share of the first minute's."""
+"""The goal for the throughput after a long load, as a share of a new cluster's."""
+TURN_S = 3
 
 
 class Case(NamedTuple):
@@ -106,18 +107,28 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
 
 
 def endure(name: str, minutes: int, range_size: str | None) -> None:
-    """Print each minute's throughput, and then the last as a share of the first."""
-    with three_nodes() as nodes:
-        urls, rates = [node.url for node in nodes], []
-        load(urls[0], [WORKLOADS[name]])
+    """Print each minute's throughput, and then the throughput as a share of a new cluster's in its first minute. The
+    minutes cannot be compared with each other, because the machine's speed changes."""
+    workload = WORKLOADS[name]
+
+    def loaded(nodes: list[LocalNode]) -> list[str]:
+        load(nodes[0].url, [workload])
         if range_size is not None:
-            execute(urls[0], f"ALTER RANGE default CONFIGURE ZONE USING range_max_bytes = '{range_size}'")
+            execute(
+                nodes[0].url, f"ALTER RANGE default CONFIGURE ZONE USING range_max_bytes = '{range_size}'"
+            )
         prepare(nodes, name)
+        return [node.url for node in nodes]
+
+    with three_nodes() as used, three_nodes() as new:
+        sides = loaded(used), loaded(new)
         for minute in range(1, minutes + 1):
-            rates.append(run(WORKLOADS[name], urls, CLIENTS, 60).per_second)
-            print(f"minute {minute}: {rates[-1]:,.0f}/s", flush=True)
-    share = rates[-1] / rates[0]
-    print(f"last minute ÷ first minute: {share:.2f} (goal {STEADY_MIN}{', missed' * (share < STEADY_MIN)})")
+            print(f"minute {minute}: {run(workload, sides[0], CLIENTS, 60).per_second:,.0f}/s", flush=True)
+        turns = [[run(workload, side, CLIENTS, TURN_S).count for side in sides] for _ in range(60 // TURN_S)]
+    ours, theirs = map(sum, zip(*turns, strict=True))
+    print(
+        f"then {ours / 60:,.0f}/s, and a new cluster {theirs / 60:,.0f}/s: {ours / theirs:.2f} (goal {STEADY_MIN})"
+    )
 
 
 def main() -> None:

@@ -120,6 +120,18 @@ def test_the_ranges_of_a_single_node_are_split_too(monkeypatch: pytest.MonkeyPat
     assert _largest(world) <= 40_000
 
 
+def test_old_versions_split_a_range_only_at_eight_times_its_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    _split_at(monkeypatch, 80_000)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
+    world = LeaseWorld(started=1)
+    _fill(world, 100)
+    connection = world.connect(1)
+    for ranges in (1, 2):
+        world.execute(connection, *["UPDATE t SET v = substr(v, 2) || 'y'"] * 8)
+        world.wait(5.0)
+        assert len(world.execute(connection, "SHOW RANGES FROM TABLE t")) == ranges
+
+
 def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -1,8 +1,11 @@
 """Splits ranges that have outgrown their maximum size.
 
-A size counts the key-value pairs as a snapshot carries them, which differs from their space on disk. Ranges are
-measured by a scan, in small steps and one after the other, and a size is cached until enough new data was written. A
-range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
+A size counts the key-value pairs as a snapshot carries them, which differs from their space on disk. A range splits by
+its weight, in which old versions count less: a split makes batches smaller and commits span more ranges, and a small
+table that is often updated should not pay that after a few minutes.
+
+Ranges are measured by a scan, in small steps and one after the other, and a size is cached until enough new data was
+written. A range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
 
 Before cluster version 3 there is no placement (`txndb.cluster.placement`), and ranges get their first replicas here:
 1. A range gets another replica only when its size is known, and small enough for a snapshot.
@@ -42,6 +45,8 @@ SNAPSHOT_BYTES_MAX: Final = 16 * RANGE_BYTES_SPLIT
 """The largest snapshot that a binary older than cluster version 3 accepts."""
 MARKS: Final = 16
 """The number of candidate split keys within the maximum size of a range."""
+OLD_VERSION_DISCOUNT: Final = 8
+"""An old version weighs its size divided by this."""
 
 
 class SplitQueue:
@@ -151,41 +156,47 @@ class SplitQueue:
         """Measure a range, and split it if it is too large. Its halves are then measured again."""
         bytes_max = self._bytes_max(state)
         above = max(state.descriptor.start, META_END)
-        size, cut = state.sketch.estimate(bytes_max, above) or await self._measure(state, bytes_max)
-        if size > bytes_max and cut is not None:
+        cut: bytes | None
+        if (estimate := state.sketch.estimate(bytes_max, above)) is not None:
+            size, weight, cut = estimate[0], *estimate
+        else:
+            size, weight, cut = await self._measure(state, bytes_max)
+        if weight > bytes_max and cut is not None:
             await self.split(cut, mergeable=True)
             return
         # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
-        rest = size if size > bytes_max else max(bytes_max - size, bytes_max // 8)
+        rest = size if weight > bytes_max else max(bytes_max - weight, max(size, bytes_max) // 8)
         state.measured_bytes, state.size_bytes, state.unmeasured_bytes = size, size, -rest
 
-    async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, bytes | None]:
-        """Return a range's size, or enough of it to decide on a split, and the user key nearest to the middle. All
-        versions of a row stay together, and the meta index is never split."""
+    async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, int, bytes | None]:
+        """Return a range's size and weight, or enough of them to decide on a split, and the user key nearest to the
+        middle. All versions of a row stay together, and the meta index is never split."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
         here, sketch = state.descriptor, SizeSketch()
         state.sketch = sketch  # it gets what is written during the scan
-        size, mark_at, pause_at = 0, bytes_max // MARKS, STEP_BYTES
+        discount = OLD_VERSION_DISCOUNT if self._node.version_in_use >= Since.STREAMED_SNAPSHOTS else 1
+        size, weight, mark_at, pause_at, row = 0, 0, bytes_max // MARKS, STEP_BYTES, b""
         for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
-            if size >= mark_at:
+            if weight >= mark_at:
                 user_key = decode_data_key(key)[0]
                 if user_key > above:
                     above = user_key
-                    marks.append((size, user_key))
+                    marks.append((weight, user_key))
                     mark_at = (len(marks) + 1) * bytes_max // MARKS
-                    if size > 2 * bytes_max:
+                    if weight > 2 * bytes_max:
                         break
-            size += len(key) + len(value)
+            size += (pair := len(key) + len(value))
+            weight += pair // discount if row == (row := key[:-8]) else pair
             if size > pause_at or not count % STEP_PAIRS:
                 pause_at = size + STEP_BYTES
                 await asyncio.sleep(STEP_PAUSE_S)
-        if size <= 2 * bytes_max and state.descriptor.end == here.end:
+        if weight <= 2 * bytes_max and state.descriptor.end == here.end:
             sketch.unplaced_bytes += size - UNKNOWN
-            for (begins, key), (ends, _) in pairwise([(0, here.start), *marks, (size, b"")]):
+            for (begins, key), (ends, _) in pairwise([(0, here.start), *marks, (weight, b"")]):
                 sketch.place(key, ends - begins)
-        nearest = min(marks, key=lambda mark: abs(mark[0] - size // 2), default=None)
-        return size, nearest[1] if nearest is not None else None
+        nearest = min(marks, key=lambda mark: abs(mark[0] - weight // 2), default=None)
+        return size, weight, nearest[1] if nearest is not None else None
 
     async def split(self, cut: bytes, *, mergeable: bool = False) -> None:
         """Make `cut` the start of a range. With `mergeable`, a later merge may remove the new boundary."""
