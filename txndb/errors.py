@@ -202,3 +202,11 @@ sql_error = SqlError
 def statement_name(node: object) -> str:
     """A syntax node's kind in SQL's words: `DeclareCursor` is DECLARE CURSOR."""
     return "".join(f" {c}" if c.isupper() else c for c in type(node).__name__).strip().upper()
+
+
+class ColumnarError(TxndbError):
+    """Columnar copies cannot answer a query. No client sees this error: the query then runs on rows."""
+
+
+class ColumnarStoreError(ColumnarError):
+    """DuckDB has failed in a way that leaves all of a node's copies in doubt."""

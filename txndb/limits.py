@@ -195,6 +195,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     statement_memory_bytes: int = STATEMENT_MEMORY_BYTES
     query_memory_bytes: int = QUERY_MEMORY_BYTES
     """The memory for all statements of the node together."""
+    columnar_bytes: int = 8 * 1024**3
+    """The size of all columnar copies before compression, or 0 for none."""
     lock_wait_us: int = LOCK_WAIT_US
     """The lock timeout, or 0 for no limit."""
     versions_us: int = GC_TTL_US

@@ -95,3 +95,5 @@ class Since:
 
     HALF_VECTORS: Final = 9
     """Columns and indexes of the type halfvec."""
+    COLUMNAR_COPIES: Final = 9
+    """Leaseholders answer `ReadIndex`, and nodes run queries on their columnar copies for each other."""

@@ -7,7 +7,7 @@ reaches the outside only through an `Environment`, so one seed replays one run.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from txndb.clock import TimeSource
 from txndb.ids import NodeId
@@ -15,6 +15,9 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.executor.memory import Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
+
+if TYPE_CHECKING:
+    from txndb.storage.duck import DuckDatabase
 
 T = TypeVar("T")
 
@@ -99,6 +102,12 @@ class Environment(Protocol):
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file."""
+
+    def open_worker(self, name: str) -> IoExecutor:
+        """Start a worker for long computations, which yields the processor to the node's other work."""
+
+    def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:
+        """Open an empty database for columnar copies. This blocks."""
 
     async def open_location(self, address: str) -> Location:
         """Open a directory or a bucket for backups."""

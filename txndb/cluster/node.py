@@ -365,6 +365,7 @@ class Node:
                 task
             ) in ending:  # not left to the callbacks, which have not run if all tasks had already ended
                 self._tasks.pop(task, None)
+        await self.sql.columnar.copies.workers.stop()
         if self._store is not None:
             self._store.close()
             await self.env.log_io.run(self._store.log.close)

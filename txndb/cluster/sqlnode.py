@@ -7,6 +7,7 @@ from functools import partial
 
 from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
+from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.placement.control import Control
@@ -71,7 +72,8 @@ class SqlNode:
         )
         self.services.sequences.peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
-        for table in InternalTables(node, placement.store_pool).tables():
+        self.services.columnar = self.columnar = ClusterCopies(node, self.services)
+        for table in InternalTables(node, placement.store_pool, self.columnar).tables():
             self.services.virtual.register(table)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
@@ -181,3 +183,4 @@ class SqlNode:
         self.tracer.on_time()
         if self._started:
             self.statistics.on_time()
+            self.columnar.on_time()

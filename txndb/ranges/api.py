@@ -364,6 +364,15 @@ class Settle(msgspec.Struct, frozen=True, array_like=True, tag=28):
     settlements: list[Settlement]
 
 
+class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=29):
+    """Wait as a snapshot read of [start, end) would, but leave the reading to a replica that has applied the index in
+    the answer (rule V3). Since cluster version 9."""
+
+    at: Timestamp
+    start: bytes
+    end: bytes
+
+
 Request = (
     Get
     | Scan
@@ -393,6 +402,7 @@ Request = (
     | Fence
     | ForgetMany
     | Settle
+    | ReadIndex
 )
 
 
@@ -554,6 +564,13 @@ class Settled(msgspec.Struct, frozen=True, array_like=True, tag=17):
     end: bytes
 
 
+class AppliedIndex(msgspec.Struct, frozen=True, array_like=True, tag=18):
+    """Answers `ReadIndex`."""
+
+    range_id: RangeId
+    index: int
+
+
 Response = (
     Values
     | Rows
@@ -572,4 +589,5 @@ Response = (
     | Undecided
     | Fenced
     | Settled
+    | AppliedIndex
 )

@@ -178,6 +178,7 @@ class Leaseholder:
             api.Scan: self._on_scan,
             api.SnapshotGet: self._on_snapshot_get,
             api.SnapshotScan: self._on_snapshot_scan,
+            api.ReadIndex: self._on_read_index,
             api.OnePhase: self._on_one_phase,
             api.Prepare: self._on_prepare,
             api.Validate: self._on_validate,
@@ -770,6 +771,19 @@ class Leaseholder:
         page = self._reader.page(msgspec.structs.replace(request, end=free_until), request.at)
         return page if page.resume else msgspec.structs.replace(page, resume=free_until)
 
+    def _on_read_index(self, request: api.ReadIndex, handle: Handle) -> api.Response | None:
+        moved = self._moved_span(request.start, request.end)
+        if moved is not None:
+            return moved
+        ready = self._before_snapshot(request, handle)
+        if ready is not True:
+            return ready or None
+        for entry in self.locks.committing(request.start, request.end, request.at):
+            if (first := self._pending(entry, request.start, request.end)) is not None:
+                self._wait_for_part(entry, first, handle, request)
+                return None
+        return api.AppliedIndex(self.state.range_id, self.state.applied_index)
+
     def _pending(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
         """Return where in [start, end) a committing entry may have writes that are not visible yet, or None. Each part
         of a large transaction is visible once it is resolved, and its locks may cover more than it writes."""
@@ -781,9 +795,7 @@ class Leaseholder:
         number = prepared.part_of(start, end)
         return None if number is None else max(start, prepared.parts[number][0][0])
 
-    def _wait_for_part(
-        self, entry: LockEntry, key: bytes, handle: Handle, request: api.SnapshotGet | api.SnapshotScan
-    ) -> None:
+    def _wait_for_part(self, entry: LockEntry, key: bytes, handle: Handle, request: api.Request) -> None:
         """Park a snapshot read. If it waits for a part of a large transaction that is known to have committed, that
         part is resolved next, out of turn."""
         attempt, decided = entry.attempt, entry.decided

@@ -10,11 +10,14 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import secrets
 import sys
+import tempfile
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
@@ -32,7 +35,11 @@ from txndb.sql.executor.memory import Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 
+if TYPE_CHECKING:
+    from txndb.storage.duck import DuckDatabase
+
 EXIT_FATAL: Final = 3
+WORKER_NICENESS: Final = 5
 LAST_LINES: Final[deque[str]] = deque(maxlen=1000)
 """The most recent lines of this process's log."""
 
@@ -134,6 +141,21 @@ class RealEnvironment:
             self._scratch_io = ThreadIo("txndb-scratch")
             self._workers += (self._scratch_io,)
         return FileScratch(None if self._data is None else str(self._data.path), self._scratch_io)
+
+    def open_worker(self, name: str) -> IoExecutor:
+        worker = ThreadIo(name)
+        self._workers += (worker,)
+        if sys.platform == "linux":  # elsewhere this would slow the whole process
+            worker.run(lambda: os.nice(WORKER_NICENESS))
+        return worker
+
+    def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:
+        from txndb.storage.duck import DuckDatabase
+
+        directory = Path(tempfile.gettempdir(), f"txndb-{secrets.token_hex(8)}")
+        if self._data is not None:
+            directory = self._data.columnar_path
+        return DuckDatabase(directory, memory_bytes, spill_bytes, in_memory=self._data is None)
 
     async def open_location(self, address: str) -> Location:
         return await asyncio.to_thread(open_location, address)

@@ -46,7 +46,7 @@ async def open_session(
     info.locale = recorded(found, "datcollate", "datctype")
     info.node_started_us, info.wall_us = services.started_us, services.wall_us
     info.statistics, info.storage = services.statistics.cache, services.statistics
-    info.statements = services.statements
+    info.statements, info.columnar = services.statements, services.columnar
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, found, options or {})

@@ -7,7 +7,7 @@ its batches (rule P3).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 Op = tuple[int, bytes, bytes]
@@ -56,6 +56,9 @@ class Reader(Protocol):
 
 class Engine(Reader, Protocol):
     """An ordered, crash-consistent key-value store."""
+
+    on_write: Callable[[WriteBatch], None] | None
+    """If set, this is called after each batch."""
 
     def cursor(self, end: bytes) -> Reader:
         """Return a reader that makes many short iterations below `end` cheaper, above all in ascending order. It is for

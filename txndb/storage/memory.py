@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -30,6 +30,7 @@ class MemoryEngine:
         self._map: SortedDict[bytes, bytes] = SortedDict()
         self._open: weakref.WeakSet[_Scan] = weakref.WeakSet()
         self._closed = False
+        self.on_write: Callable[[WriteBatch], None] | None = None
 
     # ---- reading
 
@@ -71,6 +72,8 @@ class MemoryEngine:
             else:
                 for doomed in list(data.irange(key, value, inclusive=(True, False))):
                     del data[doomed]
+        if self.on_write is not None:
+            self.on_write(batch)
 
     def sync(self) -> None:
         """Nothing to do."""

@@ -85,6 +85,7 @@ class RocksEngine:
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._db = _open(path, _options(cache_bytes))
+        self.on_write: Callable[[WriteBatch], None] | None = None
         self._may_be_behind = True
         self._monotonic_s = monotonic_s
         self._bulk_until_s = 0.0
@@ -188,6 +189,8 @@ class RocksEngine:
             self._unflushed_bytes += batch.bytes + OP_OVERHEAD_BYTES * len(batch.ops)
             if self._unflushed_bytes >= FORCED_FLUSH_BYTES:
                 self._switch_memtable()
+        if self.on_write is not None:
+            self.on_write(batch)
 
     def sync(self) -> None:
         if self._failed:

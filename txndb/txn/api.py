@@ -100,6 +100,10 @@ class ReadView(Protocol):
         """Whether a program that reduces rows may run over [start, end). All members must know cluster version `since`,
         and the transaction's buffered writes, which no leaseholder knows, must lie elsewhere."""
 
+    def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
+        """Return the timestamp as of which the view shows [start, end), or None if reading it takes locks or would show
+        the transaction's own writes (rule V4)."""
+
 
 class Snapshot(ReadView, Protocol):
     """A read-only transaction at one timestamp: no locks, no commit."""

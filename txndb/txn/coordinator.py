@@ -79,6 +79,10 @@ class Reads:
         """Whether a program that reduces rows may run over this span."""
         return self._gateway.version_in_use >= since
 
+    def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
+        """A transaction's own reads take locks."""
+        return None
+
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
         """Whether buffered writes must be overlaid on the span."""
         return False
@@ -134,6 +138,9 @@ class SnapshotReads(Reads):
             clock = self._gateway.clock
             at = self._at = max(clock.latest(), clock.now())  # above every commit that was acknowledged (T6)
         return at
+
+    def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
+        return None if self.has_writes_in(start, end) else self.fix()
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         """Values at `keys`, as of the snapshot's timestamp."""

@@ -1,4 +1,4 @@
-"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues and zones as tables that join in SQL."""
+"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones and columnar copies as SQL tables."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
+from msgspec.structs import astuple
+
+from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.placement.allocator import NodeView, views_of
 from txndb.cluster.placement.inventory import Inventory, ReplicaReport, collect_inventories, ranges_of
 from txndb.cluster.placement.store_pool import StorePool
@@ -31,6 +34,8 @@ _COLUMNS: Final = {
     "leases": "range_id node_id term load asleep:bool",
     "queues": "node_id queue:text range_id running:bool detail:text",
     "zones": "table_id:oid table_name:text num_replicas constraints:text lease_preferences:text range_max_bytes",
+    "columnar_copies": "node_id table_id:oid table_name:text state:text progress:float8 versions pending_versions "
+    "size_bytes detail:text",
 }
 """The columns of each table. A column without a type is an int8."""
 
@@ -50,7 +55,8 @@ def shape_of(
 class InternalTables:
     """The tables of `txndb_internal`. Each scan asks all nodes, and leaves out those that do not answer."""
 
-    def __init__(self, node: NodeRole, store_pool: StorePool) -> None:
+    def __init__(self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies) -> None:
+        self._columnar = columnar
         self._node = node
         self._store_pool = store_pool
 
@@ -63,6 +69,7 @@ class InternalTables:
             "leases": self._leases,
             "queues": self._queues,
             "zones": self._zones,
+            "columnar_copies": self._columnar_copies,
         }
         return [
             VirtualTable(
@@ -173,6 +180,10 @@ class InternalTables:
                 named = (table_id, table.name) if isinstance(table, TableDesc) else (None, None)
                 rows.append((*named, zone.num_replicas, *rules, zone.range_max_bytes))
         return rows
+
+    async def _columnar_copies(self, catalog: Catalog) -> Rows:
+        reports = [(astuple(one), catalog.by_id(one.table_id)) for one in await self._columnar.reports()]
+        return [(*one[:2], table.name, *one[2:]) for one, table in reports if isinstance(table, TableDesc)]
 
 
 def _column(text: str) -> VirtualColumn:

@@ -51,7 +51,9 @@ class MemberCalls:
         """Register the handler of a subject."""
         self._subjects[subject] = (kind, by)
 
-    async def ask(self, to: NodeId, subject: str, question: object, answer: type[T]) -> T | None:
+    async def ask(
+        self, to: NodeId, subject: str, question: object, answer: type[T], timeout_us: int = TIMEOUT_US
+    ) -> T | None:
         """Call a member, which may be this one. Returns None if it does not answer."""
         node, encode = self._node, msgspec.msgpack.encode
         payload = encode(_MemberRequest(node.cluster_id, to, subject, encode(question)))
@@ -61,7 +63,7 @@ class MemberCalls:
         if not address or node.version_in_use < Since.MEMBER_CALLS:
             return None
         try:
-            said = await node.env.transport.call(address, METHOD, payload, TIMEOUT_US)
+            said = await node.env.transport.call(address, METHOD, payload, timeout_us)
             return msgspec.msgpack.decode(said, type=answer)
         except (TxndbError, msgspec.DecodeError):
             return None

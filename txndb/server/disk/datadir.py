@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -26,7 +27,7 @@ from txndb.server.disk.files import sync_directory
 
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
-_OURS: Final = frozenset(("LOCK", "log", "engine", _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
+_OURS: Final = frozenset(("LOCK", "log", "engine", "columnar", _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
 """The names that may be in a data directory. File systems create lost+found in a fresh volume."""
 
 
@@ -73,7 +74,13 @@ class DataDir:
         except OSError as e:
             os.close(fd)
             raise StoreError(f"cannot write to the data directory {path}: {e.strerror}") from None
+        shutil.rmtree(path / "columnar", ignore_errors=True)
         return cls(path, fd)
+
+    @property
+    def columnar_path(self) -> Path:
+        """The directory of the columnar copies, which last only as long as the process."""
+        return self.path / "columnar"
 
     @property
     def log_path(self) -> Path:

@@ -107,6 +107,7 @@ class CrashEngine:
         self._unflushed_bytes = 0
         self._written_since_sync = False
         self.dead = False
+        self.on_write: Callable[[WriteBatch], None] | None = None
 
     def get(self, key: bytes) -> bytes | None:
         return self._engine.get(key)
@@ -129,6 +130,8 @@ class CrashEngine:
         self._engine.write(batch)
         self._unflushed_bytes += batch.bytes
         self._written_since_sync = True
+        if self.on_write is not None:
+            self.on_write(batch)
 
     def sync(self) -> None:
         self._check()

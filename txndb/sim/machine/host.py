@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
@@ -43,6 +43,9 @@ from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 from txndb.storage.memory import MemoryEngine
+
+if TYPE_CHECKING:
+    from txndb.storage.duck import DuckDatabase
 from txndb.versions import BINARY_VERSION
 
 CLONE_MACHINE: Final = 100
@@ -179,6 +182,9 @@ class SimRand:
         return self._rng.randrange(stop)
 
 
+WORKER_TIMES = IoOptions(latency_min_us=200, latency_mean_us=2000, slow=0.02)
+
+
 class SimEnvironment:
     """The environment of one incarnation of a node."""
 
@@ -207,6 +213,14 @@ class SimEnvironment:
 
     async def open_location(self, address: str) -> Bucket:
         return self.host.shared.buckets.setdefault(address, Bucket(address))
+
+    def open_worker(self, name: str) -> IoExecutor:
+        return SimIo(self.incarnation, Random(self.rand.randrange(1 << 32)), WORKER_TIMES)
+
+    def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:
+        from txndb.storage.duck import DuckDatabase
+
+        return DuckDatabase(None, memory_bytes, spill_bytes, in_memory=True)
 
     def open_scratch(self) -> Scratch:
         return MemoryScratch()

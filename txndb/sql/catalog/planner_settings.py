@@ -17,6 +17,7 @@ class PlannerSettings(msgspec.Struct, frozen=True, cache_hash=True):
     reorders_joins: bool = True
     false_statistics: int = 0
     """The seed of false statistics for tests, or 0 for the real ones."""
+    columnar: str = "auto"
 
 
 _shared = lru_cache(maxsize=64)(PlannerSettings)
@@ -44,4 +45,5 @@ def planner_settings(get: Callable[[str], str]) -> PlannerSettings:
         get("plan_cache_mode"),
         get("join_collapse_limit") != "1",
         int(get("txndb.false_statistics")),
+        get("txndb.columnar"),
     )

@@ -22,6 +22,7 @@ from txndb.sql.catalog.activity import (
     StatementFilter,
     StatementReport,
 )
+from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.planner_settings import PlannerSettings
@@ -179,6 +180,7 @@ class SessionInfo(msgspec.Struct):
     identity: RoleSwitcher = _SET_BY_SESSION
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
+    columnar: ColumnarCopies = ColumnarCopies()
     storage: StorageSizes = _SET_BY_SESSION
     statements: ClusterStatements = _SET_BY_SESSION
     env: EvalContext = _SET_BY_SESSION

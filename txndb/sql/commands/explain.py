@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import ColumnarError, FeatureNotSupportedError, sql_error
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc
 from txndb.sql.catalog.parameters import SETTINGS, boolean
@@ -19,13 +19,14 @@ from txndb.sql.commands.options import check_options
 from txndb.sql.commands.prepare import bind_arguments
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.operators import columnar
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Report, Style, format_report, milliseconds
 from txndb.sql.explain.instrumentation import Instrumentation
 from txndb.sql.explain.nodes import Node
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
-from txndb.sql.plan.physical import Plan
+from txndb.sql.plan.physical import ColumnarChoice, Plan, Root
 from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
@@ -85,21 +86,46 @@ class _Explainer:
         chosen = await found.for_execution(x)
         self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
         if not self.executes:
-            self.tree = await self._described(chosen.plan, x)
+            self.tree = await self._expected(chosen, x)
             return
         measured = await interruptible(
             partial(Instrumentation, x.catalog.tracking(None), chosen.plan, self._now_us)
         )
         # Describe first, so that nothing can fail after the statement has had its effects.
-        self.tree, began_us = await self._described(measured.plan, x), self._now_us()
+        root, plan = measured.plan.root, measured.plan
+        roots = (root.columnar, root.on_rows) if isinstance(root, ColumnarChoice) else (root,)
+        trees, began_us = [await self._described(replace(plan, root=one), x) for one in roots], self._now_us()
         await measured.run(x)
         self.times_us["Execution Time"] = max(0, self._now_us() - began_us)
+        outcome = x.work.columnar if isinstance(root, ColumnarChoice) else plan.why_rows
+        self.tree = _with_outcome(trees[-1 if isinstance(outcome, str) else 0], root, outcome)
         measured.annotate(self.tree)
+
+    async def _expected(self, chosen: Executable, x: ExecContext) -> Node:
+        """Describe the plan that would run now."""
+        root = shown = chosen.plan.root
+        outcome: list[int] | str = chosen.plan.why_rows
+        if isinstance(root, ColumnarChoice) and isinstance(chosen.operator, columnar.ColumnarChoice):
+            try:
+                await chosen.operator.translate(x, counts=False)
+                shown, outcome = root.columnar, []
+            except ColumnarError as error:
+                shown, outcome = root.on_rows, error.message
+        return _with_outcome(await self._described(replace(chosen.plan, root=shown), x), root, outcome)
 
     async def _described(self, plan: Plan, x: ExecContext) -> Node:
         schema_of = partial(_schema_name, x.catalog) if self._options.style.verbose else None
         describer = PlanDescriber(plan, x.env, None if self._is_generic else x.params, schema_of)
         return await interruptible(partial(describer.tree))
+
+
+def _with_outcome(tree: Node, root: Root, outcome: list[int] | str) -> Node:
+    """Add why a query ran on rows, or else the nodes whose columnar copies it used."""
+    if isinstance(outcome, str):
+        tree.details["Columnar Not Used"] = outcome
+    elif isinstance(root, ColumnarChoice):
+        tree.details |= {"Columnar Limited By": root.reason, "Columnar Nodes": list(map(str, outcome))}
+    return tree
 
 
 def _schema_name(catalog: Catalog, table: TableDesc) -> str:

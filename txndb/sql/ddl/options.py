@@ -1,4 +1,4 @@
-"""Options that are validated as PostgreSQL does and recorded for the catalog, but that change no behavior."""
+"""Options that are validated as PostgreSQL does and recorded for the catalog. Only `columnar` has an effect."""
 
 from __future__ import annotations
 
@@ -57,9 +57,9 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
             raise sql_error("22023", f'unrecognized parameter "{name}"')
         if names.count(qualified) > 1:
             raise sql_error("22023", f'parameter "{name}" specified more than once')
-        found.parse(value)
+        normal = found.parse(value)
         if not namespace:
-            options.append(f"{name}={value}")
+            options.append(f"{name}={normal if name == 'columnar' else value}")
     return record(c, desc, **{field: tuple(options) or None})
 
 

@@ -29,6 +29,7 @@ from txndb.sql.executor.operators import base as ops
 from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
+from txndb.sql.executor.operators.columnar import ColumnarChoice, ColumnarScan, Part
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
@@ -310,6 +311,13 @@ class Builder:
         rows = self.build(node.input)
         return (SharedOnDemand if self.effects.count > before else ops.Shared)(rows, node.number)
 
+    def _columnar(self, node: ph.ColumnarChoice) -> ops.Operator:
+        parts = {part.number: part for part in ph.columnar_parts(node.columnar)}.values()
+        compiled = [Part(part, row_tuple(self.gen(), part.constants)) for part in parts]
+        return ColumnarChoice(
+            compiled, self.build(node.columnar), self.build(node.on_rows), node.on_rows.cost
+        )
+
     # --- joins
 
     def _pairing(
@@ -433,6 +441,8 @@ _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.RecursiveRows: Builder._recursive,
     ph.ClaimedRows: Builder._claimed,
     ph.WorkingTable: Builder._working,
+    ph.ColumnarChoice: Builder._columnar,
+    ph.ColumnarRows: lambda _, node: ColumnarScan(node.number, node.layout),
     ph.HashJoin: Builder._hash_join,
     ph.BatchedJoin: Builder._batched_join,
     ph.MergeJoin: Builder._merge_join,

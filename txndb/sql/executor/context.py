@@ -46,10 +46,12 @@ class RowCounter(Protocol):
 class StatementState:
     """The state that a statement shares with its subqueries."""
 
-    __slots__ = ("block", "rows", "triggers", "usage", "watchers")
+    __slots__ = ("block", "columnar", "rows", "triggers", "usage", "watchers")
 
     block: RowCounter
     """The session's transaction, in which called functions run their statements."""
+    columnar: list[int] | str
+    """The nodes whose columnar copies have answered, or why none did. Only a plan that may use them sets this."""
 
     def __init__(self) -> None:
         self.triggers: Any = None
@@ -98,7 +100,7 @@ class ExecContext:
         self.catalog = catalog
         self.txn = txn
         self.shared: dict[int, Any] = {}
-        """The rows of CTEs, by number."""
+        """The rows of CTEs by number, and the results of columnar parts by the complement of their number."""
         self.working: dict[int, list[Any]] = {}
         """The working tables of recursive CTEs and the results of data-modifying CTEs, by number."""
         self.unlocked: ReadView | None = None

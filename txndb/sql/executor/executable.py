@@ -30,6 +30,7 @@ from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
 from txndb.sql.optimizer.custom_plans import PlanChoices, Signature
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.physical import (
+    ColumnarChoice,
     ConstantRows,
     DistinctRows,
     FilterRows,
@@ -269,6 +270,8 @@ def _may_be_long(node: Any) -> bool:
     match node:
         case ProjectRows() | FilterRows() | SortRows() | DistinctRows():
             return _may_be_long(node.input)
+        case ColumnarChoice():
+            return _may_be_long(node.on_rows)
         case IndexScan():
             return not node.point
         case HashAggregate():

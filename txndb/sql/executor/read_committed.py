@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from typing import Any, Final
 
 from txndb.errors import InternalError
+from txndb.ids import Timestamp
 from txndb.ranges.lockitems import tie_of
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -64,6 +65,9 @@ class StatementView:
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Pushdown is possible in spans that the transaction has not written to."""
         return self._unlocked.can_push_down(start, end, since)
+
+    def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
+        return self._unlocked.snapshot_of(start, end)
 
     def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
         if self._wanted is None:

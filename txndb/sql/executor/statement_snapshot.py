@@ -124,3 +124,6 @@ class StatementSnapshot:
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Pushdown is never possible, because a write may come between two pages."""
         return False
+
+    def snapshot_of(self, start: bytes, end: bytes) -> None:
+        """The statement may write."""

@@ -12,6 +12,7 @@ from typing import Any, Final, cast
 
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.explain.columnar import describe_columnar
 from txndb.sql.explain.expressions import ColumnText, ExprPrinter, conjunction
 from txndb.sql.explain.nodes import Node, Properties
 from txndb.sql.explain.scans import ScanDescriber
@@ -381,6 +382,8 @@ def _union_members(operator: ph.SetOperation) -> Iterator[ph.Physical]:
 def _count_relations(operator: ph.Physical) -> int:
     if isinstance(operator, ph.ConstantRows):
         return len(operator.exprs) > 1
+    if isinstance(operator, ph.ColumnarRows):
+        return len(operator.tables)
     return (
         sum(map(_count_relations, operator.inputs())) + isinstance(operator, ph.SharedRows | ph.AppendRows)
         or 1
@@ -394,6 +397,7 @@ _DESCRIBERS: Final[dict[type, Callable[[PlanDescriber, Any, Wanted], Node]]] = {
         "Seq Scan", "Relation Name", scan.table.name, scan
     ),
     ph.LimitRows: lambda self, limit, wanted: Node("Limit", children=[self._input(limit.input, wanted)]),
+    ph.ColumnarRows: lambda self, part, _: describe_columnar(part.query, self._printer, self._scans),
     ph.ProjectRows: PlanDescriber._projection,
     ph.FilterRows: PlanDescriber._filter,
     ph.ApplyRows: PlanDescriber._subquery,

@@ -64,6 +64,22 @@ DISABLED: Final = 1e10
 EARLY_STOP_RISK: Final = 2.0
 """A plan that stops early is charged for this many times the expected work, because matches may be spread unevenly."""
 
+COLUMNAR_QUERY: Final = 2000.0
+"""Starting a query on columnar copies."""
+COLUMNAR_SCAN: Final = 1000.0
+COLUMNAR_VALUE: Final = 0.003
+"""Reading one value of one column there."""
+COLUMNAR_SPEEDUP: Final = 50.0
+"""DuckDB is taken to do a plan's other work this many times as fast as the row executor."""
+COLUMNAR_OUTPUT: Final = 0.08
+"""Making a Python value of one in DuckDB's result."""
+
+
+def of_columnar(scans: int, values_read: float, row_cost: float, rows: float, width: int) -> float:
+    """Return the cost on columnar copies of a plan that has `row_cost` on rows, and returns `rows` of `width`."""
+    work = scans * COLUMNAR_SCAN + values_read * COLUMNAR_VALUE + row_cost / COLUMNAR_SPEEDUP
+    return COLUMNAR_QUERY + work + rows * (ROW + width * COLUMNAR_OUTPUT)
+
 
 def of_exprs(exprs: Iterable[Expr]) -> float:
     """Return the cost of evaluating expressions for one row."""

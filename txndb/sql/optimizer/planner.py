@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -22,6 +22,7 @@ from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.optimizer.columnar import with_columnar
 from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, above, compact
 from txndb.sql.optimizer.custom_plans import PlanChoices
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
@@ -59,6 +60,8 @@ class Rewritten(msgspec.Struct, frozen=True):
     locks: bool = False
     as_of: ast.Expr | None = None
     procedure: object = None
+    query: Logical | None = None
+    """The plan, if it is that of a query."""
 
 
 def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
@@ -121,8 +124,14 @@ def _choose(
     """Return the fields of a plan that depend on estimates."""
     context.outer_count = outer_count
     planner = PhysicalPlanner(context)
+    root, why_rows = (
+        with_columnar(context, planner, main.query, cast(Callable[[PhysicalPlanner], Physical], main.root))
+        if main.query is not None
+        else (main.root(planner), "")
+    )
     return {
-        "root": main.root(planner),
+        "root": root,
+        "why_rows": why_rows,
         "changes": tuple((number, one.root(planner)) for number, one in changes),
         "widths": context.estimator.widths,
     }
@@ -196,7 +205,12 @@ def _bind_query(st: BindContext, node: ast.Query) -> Rewritten:
     as_of = node.body.as_of if isinstance(node.body, ast.Select) else None
     output = output_columns(st, names, columns)
     return Rewritten(
-        lambda planner: compact(planner.choose(logical, ALL_ROWS), columns), output, "SELECT", locks, as_of
+        lambda planner: compact(planner.choose(logical, ALL_ROWS), columns),
+        output,
+        "SELECT",
+        locks,
+        as_of,
+        query=logical,
     )
 
 

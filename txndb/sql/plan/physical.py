@@ -6,15 +6,25 @@ they are, so that most operators copy nothing.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final, Literal
 
 import msgspec
 
+from txndb.sql.catalog.columnar import CopiedTable
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
-from txndb.sql.plan.logical import ApplyKind, FromItem, JoinKind, LockTarget, PartitionLevel, SortItem
+from txndb.sql.plan.logical import (
+    ApplyKind,
+    FromItem,
+    JoinKind,
+    LockTarget,
+    Logical,
+    PartitionLevel,
+    SortItem,
+)
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import Lock
 
@@ -373,6 +383,37 @@ class SharedRows(_Unary, frozen=True, eq=False, kw_only=True):
     number: int
 
 
+class ColumnarRows(Physical, frozen=True, eq=False, kw_only=True):
+    """The rows of a part of the statement, which DuckDB computes from the columnar copies of `tables`."""
+
+    number: int
+    query: Logical
+    tables: tuple[CopiedTable, ...]
+    constants: tuple[Expr, ...]
+    """The expressions without columns that are evaluated first, and become DuckDB's parameters."""
+
+
+class ColumnarChoice(Physical, frozen=True, eq=False, kw_only=True):
+    """The root of a query that has a plan with `ColumnarRows`, and one for when the copies cannot answer."""
+
+    columnar: Physical
+    on_rows: Physical
+    reason: str
+    """Why the rest of `columnar` does not run on the copies too, if that was tried."""
+
+    def inputs(self) -> tuple[Physical, ...]:
+        return (self.on_rows,)
+
+
+def columnar_parts(node: Physical) -> Iterator[ColumnarRows]:
+    """Yield the parts of a plan that run on columnar copies. One may come several times."""
+    if isinstance(node, ColumnarRows):
+        yield node
+    hashed = (node.keyed.subplan,) if isinstance(node, ApplyRows) and node.keyed else ()
+    for below in (*node.inputs(), *hashed):
+        yield from columnar_parts(below)
+
+
 class OutputColumn(msgspec.Struct, frozen=True):
     """A column of a statement's result. `table_id` and `position` (from 1) when it is a table's column."""
 
@@ -505,6 +546,8 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """The data-modifying CTEs in the order they run, each as (the number that identifies its result, its root)."""
     change_names: dict[int, str] = {}
     """The names of the data-modifying CTEs, by number. This and the following fields are only for EXPLAIN."""
+    why_rows: str = ""
+    """Why an expensive query has no plan for columnar copies."""
     from_items: tuple[FromItem, ...] = ()
     widths: dict[int, float] = {}
     """The estimated bytes of the columns of tables, by id."""

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.backup.archive import Location
+from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
@@ -206,6 +207,7 @@ class SqlServices:
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
+        self.columnar = ColumnarCopies()
         self.server_version = server_version
         self.settings = {"max_connections": str(kv.limits.connections), **(settings or {})}
         """The node's defaults for session parameters, in the form in which SET stores them."""

@@ -109,7 +109,7 @@ class _LockingView:
         self._locking = locking
         self._below = below
         self._txn = txn
-        self.can_push_down = below.can_push_down
+        self.can_push_down, self.snapshot_of = below.can_push_down, below.snapshot_of
 
     @contextmanager
     def _wait_policy(self) -> Iterator[None]:

@@ -1,0 +1,119 @@
+"""Converts row versions to Arrow, and Arrow tables to bytes. It is imported with DuckDB, when a node first needs it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from operator import attrgetter
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from txndb.encoding.rows import join_rows, part_decoder
+from txndb.errors import ColumnarError
+from txndb.sql.catalog.columnar import ColumnSummary, CopiedColumn, CopiedTable
+
+_TYPES: Final = {
+    "BOOLEAN": pa.bool_(),
+    "BIGINT": pa.int64(),
+    "HUGEINT": pa.decimal128(38, 0),
+    "DOUBLE": pa.float64(),
+    "VARCHAR": pa.string(),
+    "BLOB": pa.binary(),
+}
+_EMPTY_ROW: Final = b"\x90"
+SCALE_MAX: Final = 36
+
+
+class VersionConverter:
+    """Converts the versions of one table, and keeps the summaries of all values that it has seen."""
+
+    def __init__(self, table: CopiedTable) -> None:
+        self._columns = table.columns
+        self.summaries = {column.position: ColumnSummary() for column in table.columns}
+        """A column is removed for good when it has a value that DuckDB cannot hold exactly (rule V5)."""
+        width = max(self.summaries, default=-1) + 1
+        missing = {column.position: column.missing for column in table.columns}
+        self._decode = part_decoder(["str"] * width, [missing.get(at) for at in range(width)], missing)
+
+    def convert(
+        self, keys: Sequence[bytes], born: Sequence[int], died: Sequence[int], rows: Sequence[bytes]
+    ) -> Any:
+        """Return versions as a record batch. A deletion has an empty row."""
+        decoded = self._decode(join_rows([row or _EMPTY_ROW for row in rows]))
+        arrays = {"key": pa.array(keys, pa.binary()), "born": pa.array(born, pa.uint64())}
+        arrays["died"] = pa.array(died, pa.uint64())
+        for column in self._columns:
+            position = column.position
+            if position in self.summaries:
+                try:
+                    values, scales, summary = _converted(
+                        column, list(map(attrgetter(f"c{position}"), decoded))
+                    )
+                    self.summaries[position] = self.summaries[position].merged(summary, column.kind)
+                except (ValueError, TypeError, OverflowError):
+                    del self.summaries[position]
+            if position not in self.summaries:
+                values, scales, _ = _converted(column, [None] * len(rows))
+            arrays[f"c{position}"] = values
+            if column.kind == "decimal":
+                arrays[f"s{position}"] = scales
+        return pa.record_batch(arrays)
+
+
+def _converted(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, ColumnSummary]:
+    """Return a column's values, the scales of numerics, and their summary."""
+    if column.kind == "decimal":
+        return _numerics(stored, _TYPES[column.duckdb_type])
+    values, summary = pa.array(stored, _TYPES[column.duckdb_type]), ColumnSummary()
+    if column.kind in ("int", "float") and values.null_count < len(values):
+        numbers = (values.drop_null() if values.null_count else values).to_numpy()
+        if column.kind == "int":
+            summary = ColumnSummary(max(int(numbers.max()), -int(numbers.min())).bit_length())
+        elif np.signbit(numbers[numbers == 0]).any():
+            raise ValueError("DuckDB's compression takes -0 for 0")
+        elif len(exponents := np.frexp(numbers[np.isfinite(numbers) & (numbers != 0)])[1]):
+            summary = ColumnSummary(max(0, int(exponents.max())) + 1, (0, max(0, 53 - int(exponents.min()))))
+    return values, None, summary
+
+
+def _numerics(stored: list[Any], arrow_type: Any) -> tuple[Any, Any, ColumnSummary]:
+    digits, scales = {}, {}
+    for text in filter(None, set(stored)):
+        whole, _, fraction = (f"{Decimal(text):f}" if "E" in text else text).partition(".")
+        digits[text], scales[text] = int(whole + fraction), len(fraction)  # this refuses NaN and infinities
+    summary = ColumnSummary()
+    if scales:
+        low, high = min(scales.values()), max(scales.values())
+        if high > SCALE_MAX:
+            raise ValueError("a numeric has too many digits")
+        at_highest = (
+            digits.values() if low == high else [digits[k] * 10 ** (high - scales[k]) for k in digits]
+        )
+        summary = ColumnSummary(max(map(abs, at_highest)).bit_length(), (low, high))
+    values = pa.array(list(map(digits.get, stored)), arrow_type)
+    return values, pa.array(list(map(scales.get, stored)), pa.int8()), summary
+
+
+def table_of(batches: Sequence[Any]) -> Any:
+    return pa.Table.from_batches(batches)
+
+
+def versions_table(keys: Sequence[bytes], born: Sequence[int]) -> Any:
+    return pa.table({"key": pa.array(keys, pa.binary()), "born": pa.array(born, pa.uint64())})
+
+
+def to_bytes(table: Any) -> bytes:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, table.schema) as writer:
+        writer.write_table(table)
+    return bytes(sink.getvalue())
+
+
+def from_bytes(streams: Sequence[bytes]) -> Any:
+    """Return the rows of one or more tables with the same columns as one."""
+    try:
+        return pa.concat_tables([pa.ipc.open_stream(stream).read_all() for stream in streams])
+    except (pa.ArrowException, OSError) as error:
+        raise ColumnarError("the results of other nodes do not fit together") from error

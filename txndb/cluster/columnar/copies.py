@@ -1,0 +1,268 @@
+"""Decides which columnar copies a node keeps, tells them what the engine writes, and drops them again (rule V1)."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from txndb.cluster.columnar.copy import PENDING_BYTES, Copy
+from txndb.cluster.columnar.workers import DuckWorkers
+from txndb.cluster.role import NodeRole
+from txndb.errors import ColumnarError
+from txndb.ids import Timestamp, make_timestamp
+from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.sql.catalog.columnar import CopiedTable, columnar_option, copied_table
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.session.services import SqlServices
+from txndb.storage.engine import DELETE_RANGE, WriteBatch
+
+REQUESTS_BEFORE_BUILD: Final = 2
+UNUSED_US: Final = 3600 * 1_000_000
+"""A copy that no query has asked for in this time is dropped, and earlier requests are forgotten."""
+REFUSED_US: Final = 600 * 1_000_000
+"""A copy that was dropped for lack of room, or for an error, is not built again for this long."""
+HISTORY_US: Final = 10_000_000
+"""A copy keeps the versions of this long a past. That serves follower reads."""
+BEHIND_BYTES_MAX: Final = 4 * PENDING_BYTES
+ROOM_BYTES_MIN: Final = 4 * LOG_ROOM_BYTES_MIN
+_NO_ROOM: Final = "the disk has no room for columnar copies"
+
+
+class CopyReport(msgspec.Struct, frozen=True, array_like=True):
+    """A line of `txndb_internal.columnar_copies`."""
+
+    node: int
+    table_id: int
+    state: str
+    progress: float | None
+    versions: int | None
+    pending_versions: int | None
+    size_bytes: int | None
+    detail: str | None
+
+
+class Interest(msgspec.Struct):
+    """What a node knows of a table that queries have asked for."""
+
+    table: CopiedTable
+    asked_us: int
+    requests: int = 0
+    refused_until_us: int = 0
+    reason: str = ""
+    """Why its copy was dropped."""
+    copy: Copy | None = None
+    task: asyncio.Task[None] | None = None
+    """The copy's build, or later its work in the background."""
+
+
+class NodeCopies:
+    """The copies of one node."""
+
+    def __init__(self, node: NodeRole, services: SqlServices) -> None:
+        self._node, self._services = node, services
+        self.workers = DuckWorkers(node, services.budget)
+        self.after_write: Callable[[], None] = lambda: None
+        self._interests: dict[str, Interest] = {}
+        self._by_start: list[Copy] = []
+        self._starts: list[bytes] = []
+        self._one_build = asyncio.Lock()
+        self._catalog: Catalog | None = None
+        self._pinned: list[CopiedTable] = []
+        """The tables with columnar = on."""
+        self._begun = 0
+
+    # --- what queries ask for
+
+    def request(self, table: CopiedTable, *, at_once: bool) -> None:
+        """Count a query's wish for a copy, and begin to build it if that is enough."""
+        now_us = self._node.env.time.monotonic_us()
+        interest = self._interests.setdefault(table.name, Interest(table, now_us))
+        interest.asked_us, interest.requests = now_us, interest.requests + 1
+        if interest.copy is not None and not _serves(interest.copy, table):
+            self._drop(interest)
+        if interest.copy is None and now_us >= interest.refused_until_us:
+            interest.table = table
+            if at_once or interest.requests >= REQUESTS_BEFORE_BUILD:
+                self._begin(interest)
+
+    async def built(self, table: CopiedTable, *, waits: bool) -> Copy:
+        """Return a table's copy, or raise `ColumnarError` with the reason why there is none."""
+        interest = self._interests.get(table.name)
+        if waits and interest and interest.copy and not interest.copy.is_built and interest.task:
+            await asyncio.wait([interest.task])
+        if interest is None or interest.copy is None or not _serves(interest.copy, table):
+            raise ColumnarError((interest and interest.reason) or "a table has no columnar copy yet")
+        if not interest.copy.is_built:
+            raise ColumnarError("a columnar copy is being built")
+        return interest.copy
+
+    async def fold(self, copy: Copy) -> None:
+        """Bring a copy up to date. The work goes on if the caller is cancelled."""
+        if not copy.is_current:
+            await asyncio.wait([self._spawn(copy, Copy.fold)])
+
+    # --- the life of a copy
+
+    def _lowest(self) -> Timestamp:
+        return Timestamp(max(0, self._node.clock.earliest() - make_timestamp(HISTORY_US)))
+
+    def _begin(self, interest: Interest) -> None:
+        if self._node.store.free_bytes < ROOM_BYTES_MIN:
+            interest.reason = _NO_ROOM
+            return
+        self._begun += 1
+        name = f"{interest.table.name}_{self._begun}"
+        copy = interest.copy = Copy(interest.table, name, self._node.engine, self.workers, self._lowest())
+        interest.reason, interest.task = "", self._spawn(copy, self._build)
+        self._index()
+
+    async def _build(self, copy: Copy) -> None:
+        await copy.create()
+        while not copy.is_built:
+            async with self._one_build:
+                await copy.build_more()
+            if copy.should_fold:
+                await copy.fold()
+            self._check_room(copy)
+
+    async def _maintain(self, copy: Copy) -> None:
+        await copy.fold()
+        if copy.should_compact:
+            await copy.compact(self._lowest())
+
+    def _spawn(self, copy: Copy, work: Callable[[Copy], Awaitable[None]]) -> asyncio.Task[None]:
+        """Run a change of a copy. After any failure its contents are in doubt, and it is dropped."""
+
+        async def run() -> None:
+            try:
+                await work(copy)
+                self._check_room(copy)
+            except ColumnarError as error:
+                if not copy.is_dropped:
+                    self.on_failure(error.message)
+
+        return self._node.spawn(run(), "columnar copy")
+
+    def on_failure(self, reason: str) -> None:
+        """Drop all copies, because DuckDB refuses all work after some errors."""
+        for interest in self._interests.values():
+            self._drop(interest, reason)
+        self._node.spawn(self.workers.stop(), "stopping DuckDB")
+
+    def _check_room(self, grown: Copy) -> None:
+        """Drop the copies that were used least recently until the rest fit, or else the one that has grown."""
+        limit = self._node.limits.columnar_bytes
+        held = sorted((one for one in self._interests.values() if one.copy), key=lambda one: one.asked_us)
+        for interest in held if grown.size_bytes <= limit else [one for one in held if one.copy is grown]:
+            if sum(copy.size_bytes for copy in self._by_start) > limit:
+                self._drop(interest, "the columnar copies have outgrown the limit columnar_bytes")
+
+    def _drop(self, interest: Interest, reason: str = "") -> None:
+        """Drop a copy. With a reason it is not built again for a while."""
+        copy, interest.copy = interest.copy, None
+        if copy is None:
+            return
+        copy.is_dropped = True
+        self._index()
+        self._node.spawn(self._delete(copy), "dropping a columnar copy")
+        if reason:
+            interest.reason, interest.refused_until_us = (
+                reason,
+                self._node.env.time.monotonic_us() + REFUSED_US,
+            )
+            self._node.env.event(f"the columnar copy of table {copy.table.table_id} is dropped: {reason}")
+
+    async def _delete(self, copy: Copy) -> None:
+        with suppress(ColumnarError):  # the whole database is being deleted, or soon will be
+            await copy.drop()
+
+    # --- what the engine writes
+
+    def _index(self) -> None:
+        self._by_start = sorted(
+            (one.copy for one in self._interests.values() if one.copy), key=lambda one: one.start
+        )
+        self._starts = [copy.start for copy in self._by_start]
+        self._node.engine.on_write = self._on_write if self._by_start else None
+        self.after_write()
+
+    def _on_write(self, batch: WriteBatch) -> None:
+        copies, starts = self._by_start, self._starts
+        first, end = starts[0], copies[-1].end
+        for op in batch.ops:
+            if op[0] == DELETE_RANGE:
+                for copy in copies:
+                    copy.record(op)
+            elif first <= op[1] < end:
+                copies[bisect_right(starts, op[1]) - 1].record(op)
+        self.after_write()
+
+    # --- periodic work
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        now_us = self._node.env.time.monotonic_us()
+        self._follow_catalog()
+        for table in self._pinned:
+            self.request(table, at_once=True)
+        for name, interest in list(self._interests.items()):
+            copy = interest.copy
+            if now_us - interest.asked_us > UNUSED_US:
+                self._drop(self._interests.pop(name))
+            elif copy is not None and self._node.store.free_bytes < ROOM_BYTES_MIN:
+                self.on_failure(_NO_ROOM)
+            elif copy is not None and copy.pending_bytes > BEHIND_BYTES_MAX:
+                self._drop(interest, "the table changes faster than its columnar copy can follow")
+            elif (
+                copy and (copy.should_fold or copy.should_compact) and interest.task and interest.task.done()
+            ):
+                interest.task = self._spawn(copy, self._maintain)
+        if not self._interests and self.workers.is_running and now_us - self.workers.used_us > UNUSED_US:
+            self._node.spawn(self.workers.stop(), "stopping DuckDB")
+
+    def _follow_catalog(self) -> None:
+        """Learn which tables have columnar = on, and drop the copies of those that are off, rewritten or gone."""
+        catalog = self._services.leases.current_catalog()
+        if catalog is None or catalog is self._catalog:
+            return
+        self._catalog, catalog = catalog, catalog.tracking(None)
+        catalog.name_types()
+        tables = (table for database in catalog.databases() for table in catalog.tables(database.id))
+        statistics = self._services.statistics.cache
+        self._pinned = [
+            copied_table(one, statistics.of(one).rows) for one in tables if columnar_option(one) == "on"
+        ]
+        for name, interest in list(self._interests.items()):
+            table = catalog.by_id(interest.table.table_id)
+            if (
+                not isinstance(table, TableDesc)
+                or table.primary.id != interest.table.index_id
+                or columnar_option(table) == "off"
+            ):
+                self._drop(self._interests.pop(name))
+
+    def reports(self) -> list[CopyReport]:
+        found = []
+        for interest in self._interests.values():
+            copy, head = interest.copy, (self._node.node, interest.table.table_id)
+            if copy is None:
+                state = "dropped" if interest.reason else "wanted"
+                found.append(CopyReport(*head, state, None, None, None, None, interest.reason or None))
+                continue
+            progress = 1.0 if copy.is_built else min(0.99, copy.versions / max(1.0, copy.table.rows))
+            sizes = copy.versions, copy.pending_versions, copy.size_bytes
+            found.append(CopyReport(*head, "ready" if copy.is_built else "building", progress, *sizes, None))
+        return found
+
+
+def _serves(copy: Copy, table: CopiedTable) -> bool:
+    """Whether a copy has all columns of a table, which may have gained some since the copy was begun."""
+    return copy.table.columns == table.columns or all(
+        column in copy.table.columns for column in table.columns
+    )

@@ -1,0 +1,245 @@
+"""One table's columnar copy on one node (rule V2).
+
+A copy mirrors the versions that the node's engine holds in the table's primary index, whichever ranges they belong to.
+So splits and merges do not concern it, and a replica that arrives or leaves is a series of writes like any other.
+Whether the engine is complete and current for a span is for the reader to find out (`txndb.cluster.columnar.reads`).
+
+Each version is a row with the timestamp at which it was `born`, and that of its key's next version as `died`. A
+deletion dies when it is born. It stays until the engine collects it, to end an older version that may arrive again.
+
+Invariants:
+1. Every version below the key `_built_to` is in DuckDB, in `_pending`, or is being moved there under `_lock`.
+2. Changes reach DuckDB in the order in which they reached the engine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, Final
+
+from txndb.cluster.columnar.workers import DuckWorkers
+from txndb.encoding.keys import TIMESTAMP_MAX, data_span
+from txndb.errors import ColumnarError
+from txndb.ids import Timestamp
+from txndb.sql.catalog.columnar import ColumnSummary, CopiedTable
+from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Engine, Op
+from txndb.storage.mvcc import WALK_MAX, decode_value
+
+STEP_VERSIONS: Final = 512
+STEP_BYTES: Final = 512 * 1024
+"""How much is read or converted in one turn of the event loop, which takes about three milliseconds."""
+INSERT_BYTES: Final = 8 * 1024 * 1024
+PENDING_VERSIONS_MIN: Final = 8192
+PENDING_SHARE: Final = 64
+"""Folding scans all keys. So it waits for this share of them to change, unless a query needs it."""
+PENDING_BYTES: Final = 16 * 1024 * 1024
+COMPACT_SHARE: Final = 4
+"""Old versions are removed when this share of all versions has died."""
+COMPACT_VERSIONS_MIN: Final = 4096
+OP_BYTES: Final = 160
+"""The memory of a pending change, besides its key and value."""
+
+Span = tuple[bytes, bytes]
+
+
+class Copy:
+    """A copy that answers at timestamps from `lowest` on, once it is built."""
+
+    def __init__(
+        self, table: CopiedTable, name: str, engine: Engine, workers: DuckWorkers, lowest: Timestamp
+    ) -> None:
+        self.table, self.lowest = table, lowest
+        self.start, self.end = data_span(*table.span)
+        self.is_built = self.is_dropped = False
+        self.clears = 0
+        """How often a span of it was cleared. A query that has seen this change may have missed rows."""
+        self.versions = self.size_bytes = self.pending_bytes = 0
+        """The size is that before compression."""
+        self._name, self._engine, self._workers = f"copies.{name}", engine, workers
+        self._built_to = self.start
+        self._pending: list[Op] = []
+        self._dead = 0
+        self._lock = asyncio.Lock()
+        self._converter: Any = None
+
+    @property
+    def summaries(self) -> dict[int, ColumnSummary]:
+        return dict(self._converter.summaries)
+
+    @property
+    def pending_versions(self) -> int:
+        return len(self._pending)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether DuckDB has all that the engine has."""
+        return not self._pending and not self._lock.locked()
+
+    @property
+    def should_fold(self) -> bool:
+        enough = max(PENDING_VERSIONS_MIN, self.versions // PENDING_SHARE)
+        return len(self._pending) >= enough or self.pending_bytes >= PENDING_BYTES
+
+    @property
+    def should_compact(self) -> bool:
+        return self._dead >= max(COMPACT_VERSIONS_MIN, self.versions // COMPACT_SHARE)
+
+    def visible_rows(self, at: Timestamp, spans: Sequence[Span] | None, parameters: dict[str, Any]) -> str:
+        """Return the subquery of the rows at a timestamp, in some spans or in all, and add its parameters."""
+        parameters["at"], stamp = at, "CAST($at AS UBIGINT)"
+        tests = " OR ".join(self._key_test(*data_span(start, end), parameters) for start, end in spans or ())
+        return (
+            f"(SELECT * FROM {self._name} WHERE born <= {stamp} AND died > {stamp} AND ({tests or 'true'}))"
+        )
+
+    def _key_test(self, start: bytes, end: bytes, parameters: dict[str, Any]) -> str:
+        tests = ["true"]
+        for symbol, bound in ((">=", start), ("<", end)):
+            if self.start < bound < self.end:
+                tests.append(f"key {symbol} $k{len(parameters)}")
+                parameters[f"k{len(parameters)}"] = bound[len(self.start) :]
+        return f"({' AND '.join(tests)})"
+
+    def record(self, op: Op) -> None:
+        """Note a change that the engine has made. The build reads for itself what lies ahead of it."""
+        kind, key, value = op
+        if kind == DELETE_RANGE:
+            key, value = max(key, self.start), min(value, self._built_to)
+            if key >= value:
+                return
+            op = kind, key, value
+            self.clears += 1
+        elif not self.start <= key < self._built_to:
+            return
+        self._pending.append(op)
+        self.pending_bytes += len(key) + len(value) + OP_BYTES
+
+    # --- changes of DuckDB's table
+
+    async def _write(self, *statements: str, parameters: Any = None, **inputs: Any) -> list[int]:
+        if self.is_dropped:
+            raise ColumnarError("the copy was dropped")
+        return await self._workers.write([(sql, parameters or {}) for sql in statements], inputs)
+
+    async def create(self) -> None:
+        await self._workers.start()
+        self._converter = self._workers.arrow.VersionConverter(self.table)
+        columns = ["key BLOB", "born UBIGINT", "died UBIGINT"]
+        for column in self.table.columns:
+            columns.append(f"c{column.position} {column.duckdb_type}")
+            columns += [f"s{column.position} TINYINT"] * (column.kind == "decimal")
+        await self._write(f"CREATE TABLE {self._name} ({', '.join(columns)})")
+
+    async def drop(self) -> None:
+        await self._workers.write([(f"DROP TABLE IF EXISTS {self._name}", {})], {})
+
+    async def build_more(self) -> None:
+        """Copy the next few megabytes."""
+        async with self._lock:
+            batches = [self._read_page()]
+            size = batches[0].nbytes
+            while size < INSERT_BYTES and self._built_to < self.end:
+                await asyncio.sleep(0)
+                batches.append(self._read_page())
+                size += batches[-1].nbytes
+            await self._write(f"INSERT INTO {self._name} FROM given", given=self._counted(batches))
+            if self._built_to == self.end:
+                await self._checkpoint()
+                self.is_built = True
+
+    def _read_page(self) -> Any:
+        """Read the next keys' versions above `lowest`, and the last one of each before that."""
+        keys, born, died, rows = [], [], [], []
+        prefix, iterate = len(self.start), self._engine.iterate
+        pairs, row, newer, passed, steps, size = iterate(self._built_to, self.end), b"", 0, 0, 0, 0
+        self._built_to = self.end
+        while (pair := next(pairs, None)) is not None:
+            key, stored = pair
+            if key[:-8] != row:
+                if steps >= STEP_VERSIONS or size >= STEP_BYTES:
+                    self._built_to = key[:-8]
+                    break
+                row, newer, passed = key[:-8], TIMESTAMP_MAX, 0
+            elif newer <= self.lowest:
+                if (passed := passed + 1) == WALK_MAX:
+                    pairs = iterate(row + b"\xff" * 9, self.end)
+                continue
+            at = TIMESTAMP_MAX - int.from_bytes(key[-8:], "big")
+            keys.append(row[prefix:])
+            born.append(at)
+            died.append(newer if stored else at)
+            rows.append(stored and decode_value(stored))
+            newer, steps, size = at, steps + 1, size + len(stored)
+        return self._converter.convert(keys, born, died, rows)
+
+    def _counted(self, batches: list[Any]) -> Any:
+        table = self._workers.arrow.table_of(batches)
+        self.versions += table.num_rows
+        self.size_bytes += table.nbytes
+        return table
+
+    async def fold(self) -> None:
+        """Bring DuckDB up to the engine's state at the time of the call, at least."""
+        async with self._lock:
+            pending, self._pending, self.pending_bytes = self._pending, [], 0
+            for is_clear, group in groupby(pending, lambda op: op[0] == DELETE_RANGE):
+                ops = list(group)
+                for _, start, end in ops if is_clear else ():
+                    parameters: dict[str, Any] = {}
+                    await self._delete(self._key_test(start, end, parameters), parameters)
+                if puts := [op for op in ops if op[0] == PUT]:
+                    await self._add(puts)
+                if collected := [key for kind, key, _ in ops if kind == DELETE]:
+                    given = self._workers.arrow.versions_table(*self._keys_and_timestamps(collected))
+                    await self._delete(
+                        "died = born AND (key, born) IN (SELECT (key, born) FROM given)", given=given
+                    )
+
+    def _keys_and_timestamps(self, keys: list[bytes]) -> tuple[list[bytes], list[int]]:
+        prefix = len(self.start)
+        return [key[prefix:-8] for key in keys], [
+            TIMESTAMP_MAX - int.from_bytes(key[-8:], "big") for key in keys
+        ]
+
+    async def _add(self, puts: list[Op]) -> None:
+        """Add versions in one transaction. Of two with the same key and timestamp, the earlier dies at birth."""
+        batches = []
+        for first in range(0, len(puts), STEP_VERSIONS):
+            step = puts[first : first + STEP_VERSIONS]
+            keys, born = self._keys_and_timestamps([key for _, key, _ in step])
+            rows = [stored and decode_value(stored) for _, _, stored in step]
+            died = [TIMESTAMP_MAX if row else at for row, at in zip(rows, born, strict=True)]
+            batches.append(self._converter.convert(keys, born, died, rows))
+            await asyncio.sleep(0)
+        successors = (
+            "SELECT rowid AS id, lead(born) OVER (PARTITION BY key ORDER BY born, rowid) AS successor "
+            f"FROM {self._name} WHERE key IN (SELECT key FROM given) QUALIFY successor < died"
+        )
+        _, _, ended, _ = await self._write(
+            "BEGIN",
+            f"INSERT INTO {self._name} FROM given",
+            f"UPDATE {self._name} AS old SET died = successor FROM ({successors}) WHERE old.rowid = id",
+            "COMMIT",
+            given=self._counted(batches),
+        )
+        self._dead += ended
+
+    async def _delete(self, condition: str, parameters: Any = None, **inputs: Any) -> None:
+        (count,) = await self._write(
+            f"DELETE FROM {self._name} WHERE {condition}", parameters=parameters, **inputs
+        )
+        self.size_bytes -= self.size_bytes * count // max(1, self.versions)
+        self.versions -= count
+
+    async def compact(self, lowest: Timestamp) -> None:
+        """Remove the versions that no query at or above `lowest` sees."""
+        async with self._lock:
+            self.lowest, self._dead = max(self.lowest, lowest), 0
+            await self._delete("died <= $lowest AND died > born", {"lowest": self.lowest})
+            await self._checkpoint()
+
+    async def _checkpoint(self) -> None:
+        """Compress new rows, and free the space of deleted ones."""
+        await self._write("CHECKPOINT copies")

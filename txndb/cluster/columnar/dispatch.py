@@ -1,0 +1,245 @@
+"""Chooses the nodes that run a columnar query (rule V4).
+
+If one node holds all ranges of all tables, it runs the whole query, and the gateway is preferred. Otherwise each
+table's ranges are divided among their replicas, preferably followers. These run the table's fragments in parallel and
+return Arrow, and the gateway runs the rest. A part that fails or is slow is started again at other replicas, and only
+one of the two results counts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from functools import cache
+from importlib.util import find_spec
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.cluster.columnar.copies import CopyReport, NodeCopies
+from txndb.cluster.columnar.copy import Span
+from txndb.cluster.columnar.reads import CurrentCopies, LocalReads, Task, abandon, in_parallel
+from txndb.cluster.role import NodeRole
+from txndb.errors import ColumnarError, TxndbError
+from txndb.ids import NodeId
+from txndb.limits import ANSWER_BYTES_MAX
+from txndb.ranges.descriptor import node_of
+from txndb.sql.catalog.columnar import (
+    ColumnarCopies,
+    ColumnarRead,
+    ColumnarSql,
+    CopiedTable,
+    Demand,
+    Fragment,
+    Summaries,
+)
+from txndb.sql.session.services import SqlServices
+from txndb.txn.recovery import gather
+from txndb.versions import Since
+
+_TASK: Final = "columnar task"
+_REPORTS: Final = "columnar copies"
+SLOW_S: Final = 0.5
+SLOW_SHARE: Final = 0.1
+"""A replica is slow after `SLOW_S` plus this share of the time that the statement would take on rows."""
+GIVE_UP_US: Final = 10_000_000
+"""A replica is given up after this, plus all of that time."""
+
+
+@cache
+def is_installed() -> bool:
+    return find_spec("duckdb") is not None and find_spec("pyarrow") is not None
+
+
+class Reply(msgspec.Struct, frozen=True, array_like=True):
+    """A node's answer to a task."""
+
+    node: int
+    error: str = ""
+    summaries: Summaries = {}
+    arrow: bytes = b""
+
+
+class Piece(NamedTuple):
+    """The part of a table in one range, or with `span` None all tables, and the nodes that can read it."""
+
+    span: Span | None
+    holders: tuple[NodeId, ...]
+    leaseholders: tuple[NodeId, ...]
+
+
+class ClusterCopies(ColumnarCopies):
+    """The columnar copies of all nodes, as the sessions of one node use them."""
+
+    def __init__(self, node: NodeRole, services: SqlServices) -> None:
+        self.node, self.result_bytes_max = node, services.budget.statement_bytes
+        self.copies = NodeCopies(node, services)
+        self.local = LocalReads(node, self.copies)
+        node.member_calls.answer(_TASK, Task, self._on_task)
+        node.member_calls.answer(_REPORTS, bool, self._on_reports)
+
+    def obstacle(self) -> str:
+        if not is_installed():
+            return "the extra txndb[columns] is not installed"
+        if self.node.version_in_use < Since.COLUMNAR_COPIES:
+            return f"it needs cluster version {Since.COLUMNAR_COPIES}"
+        return "" if self.node.limits.columnar_bytes else "the limit columnar_bytes is 0"
+
+    def on_time(self) -> None:
+        if not self.obstacle():
+            self.copies.on_time()
+
+    async def reports(self) -> list[CopyReport]:
+        """Return the copies of all nodes that answer."""
+        node = self.node
+        nodes = sorted(
+            [node.node, *(node.live_peers if node.version_in_use >= Since.COLUMNAR_COPIES else ())]
+        )
+        answers = await gather(
+            [node.member_calls.ask(one, _REPORTS, True, list[CopyReport]) for one in nodes]
+        )
+        return [report for answer in answers for report in answer or ()]
+
+    async def _on_reports(self, _: bool) -> list[CopyReport]:
+        return self.copies.reports()
+
+    async def open(self, demand: Demand) -> ColumnarRead:
+        if all(self.local.replicas(*table.span) for table in demand.tables):
+            return LocalRead(self, await self.local.prepare(Task(demand)))
+        read = RemoteRead(self, demand, await in_parallel(map(self._pieces, demand.tables)))
+        await read.prepare()
+        return read
+
+    async def _pieces(self, table: CopiedTable) -> list[Piece]:
+        """Cut a table at the ends of its ranges. The pieces cover it exactly once, whatever happens to the ranges."""
+        (start, end), sender, pieces = table.span, self.node.sender, []
+        while start < end:
+            try:
+                found = await sender.describe(start, sender.deadline_us(GIVE_UP_US), measure=False)
+            except TxndbError as error:
+                raise ColumnarError(error.message) from error
+            reached = min(end, found.descriptor.end)
+            pieces.append(Piece((start, reached), found.descriptor.nodes(), (node_of(found.leaseholder),)))
+            start = reached
+        return pieces
+
+    async def _on_task(self, task: Task) -> Reply:
+        try:
+            if obstacle := self.obstacle():
+                raise ColumnarError(obstacle)
+            current = await self.local.prepare(task)
+            if task.sql is None:
+                return Reply(self.node.node, summaries=current.summaries)
+            result = await self.local.run(current, task.sql, ANSWER_BYTES_MAX)
+            return Reply(self.node.node, arrow=self.copies.workers.arrow.to_bytes(result))
+        except ColumnarError as error:
+            return Reply(self.node.node, error.message)
+
+    async def compute(self, task: Task, pieces: Sequence[Piece], tried: frozenset[NodeId]) -> list[Reply]:
+        """Divide pieces among nodes that have not been tried, and return replies that cover each piece once."""
+        shares: dict[NodeId, list[Piece]] = {}
+        for piece in pieces:
+            able = [one for one in piece.holders if one not in tried and self._is_live(one)]
+            if not able:
+                raise ColumnarError("no replica of a range can answer")
+            chosen = min(able, key=lambda one: (piece.leaseholders.count(one), len(shares.get(one, ()))))
+            shares.setdefault(chosen, []).append(piece)
+        parts = await in_parallel(
+            self._part(task, share, one, tried | {one}) for one, share in shares.items()
+        )
+        return [reply for part in parts for reply in part]
+
+    def _is_live(self, node: NodeId) -> bool:
+        return node == self.node.node or node in self.node.live_peers
+
+    async def _part(
+        self, task: Task, pieces: list[Piece], node: NodeId, tried: frozenset[NodeId]
+    ) -> list[Reply]:
+        """Have one node compute some pieces, and others too if it fails or is slow."""
+        attempts = [asyncio.ensure_future(self._ask(node, task, pieces))]
+        try:
+            await asyncio.wait(attempts, timeout=SLOW_S + SLOW_SHARE * task.demand.row_cost_us / 1e6)
+            if not _has_succeeded(attempts[0]):
+                attempts.append(asyncio.ensure_future(self.compute(task, pieces, tried)))
+            while (running := [one for one in attempts if not one.done()]) and not any(
+                map(_has_succeeded, attempts)
+            ):
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+            return next(filter(_has_succeeded, attempts), attempts[0]).result()
+        finally:
+            abandon(attempts)
+
+    async def _ask(self, node: NodeId, task: Task, pieces: list[Piece]) -> list[Reply]:
+        task = replace(task, spans=tuple(piece.span for piece in pieces if piece.span) or None)
+        timeout_us = GIVE_UP_US + int(min(task.demand.row_cost_us, 3600e6))
+        reply = await self.node.member_calls.ask(node, _TASK, task, Reply, timeout_us)
+        if reply is None or reply.error:
+            raise ColumnarError(f"on node {node}, {reply.error}" if reply else f"node {node} does not answer")
+        return [reply]
+
+
+class LocalRead:
+    """A `ColumnarRead` of this node's copies."""
+
+    is_distributed = False
+
+    def __init__(self, cluster: ClusterCopies, current: CurrentCopies) -> None:
+        self._cluster, self._current = cluster, current
+        self.summaries, self.nodes = current.summaries, {int(cluster.node.node)}
+
+    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
+        return await self._cluster.local.run(self._current, sql, self._cluster.result_bytes_max)
+
+
+class RemoteRead:
+    """A `ColumnarRead` that needs other nodes. Each of them brings its copies up to the snapshot for each task."""
+
+    def __init__(self, cluster: ClusterCopies, demand: Demand, pieces: list[list[Piece]]) -> None:
+        self._cluster, self._demand = cluster, demand
+        self._pieces = {table.name: own for table, own in zip(demand.tables, pieces, strict=True)}
+        every = [piece for own in pieces for piece in own]
+        holders = Counter(node for piece in every for node in piece.holders)
+        whole = tuple(node for node, count in holders.items() if count == len(every))
+        self._whole = Piece(None, whole, tuple(piece.leaseholders[0] for piece in every))
+        self.is_distributed = not whole
+        self.summaries: Summaries = {}
+        self.nodes: set[int] = set()
+
+    async def _compute(self, table: CopiedTable | None, sql: ColumnarSql | None) -> list[Reply]:
+        demand = self._demand if table is None else replace(self._demand, tables=(table,))
+        task = Task(demand if sql is None else replace(demand, counts=False), None, sql, self.summaries)
+        pieces = [self._whole] if table is None else self._pieces[table.name]
+        return await self._cluster.compute(task, pieces, frozenset())
+
+    async def prepare(self) -> None:
+        """Gather the summaries. All tables are asked for even if one fails, so that all copies get built."""
+        tables: Sequence[CopiedTable | None] = self._demand.tables if self.is_distributed else [None]
+        kinds = {(one.name, c.position): c.kind for one in self._demand.tables for c in one.columns}
+        for replies in await gather([self._compute(table, None) for table in tables]):
+            for name, found in (item for reply in replies for item in reply.summaries.items()):
+                known = self.summaries.get(name, found)
+                self.summaries[name] = {
+                    at: summary.merged(found[at], kinds[name, at])
+                    for at, summary in known.items()
+                    if at in found and (name, at) in kinds
+                }
+
+    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
+        cluster, workers = self._cluster, self._cluster.copies.workers
+        await workers.start()
+        asked = [(one.table, one.sql) for one in fragments] if self.is_distributed else [(None, sql)]
+        results = await in_parallel(self._compute(*one) for one in asked)
+        self.nodes.update(reply.node for replies in results for reply in replies)
+        if sum(len(reply.arrow) for replies in results for reply in replies) > cluster.result_bytes_max:
+            raise ColumnarError("the results of other nodes are too large to hold in memory")
+        tables = [workers.arrow.from_bytes([reply.arrow for reply in replies]) for replies in results]
+        if not self.is_distributed:
+            return tables[0]
+        inputs = {fragment.name: table for fragment, table in zip(fragments, tables, strict=True)}
+        return await cluster.local.query(sql.text, sql.parameters, inputs, cluster.result_bytes_max)
+
+
+def _has_succeeded(attempt: asyncio.Future[Any]) -> bool:
+    return attempt.done() and attempt.exception() is None

@@ -1,0 +1,173 @@
+"""Runs a query on this node's copies, as of a snapshot (rule V3).
+
+For each range, the node makes sure that its replica has every version up to the snapshot. Unless the timestamp is
+closed, it asks the leaseholder for a read index, and waits until the replica has applied that. Then it folds the copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from txndb.cluster.columnar.copies import NodeCopies
+from txndb.cluster.columnar.copy import Copy, Span
+from txndb.cluster.role import NodeRole
+from txndb.errors import ColumnarError, ColumnarStoreError, TxndbError
+from txndb.ids import RangeId, Timestamp
+from txndb.ranges import api
+from txndb.ranges.stale import readable_ts
+from txndb.ranges.state import RangeState
+from txndb.sql.catalog.columnar import ColumnarSql, Demand, Summaries
+
+T = TypeVar("T")
+CATCH_UP_S: Final = 5.0
+"""How long a range may take to answer and be applied. After that the rows are read, which can wait longer."""
+
+
+class Task(msgspec.Struct, frozen=True, array_like=True):
+    """Work for one node. Without `sql` it only brings the copies up to the snapshot, and returns their summaries."""
+
+    demand: Demand
+    spans: tuple[Span, ...] | None = None
+    """The parts to read of the demand's only table, or None for all of each table."""
+    sql: ColumnarSql | None = None
+    summaries: Summaries = {}
+    """The summaries for which the query was made."""
+
+
+class CurrentCopies(msgspec.Struct, frozen=True):
+    """Copies that have all versions that a task needs, each with its count of clears at that time."""
+
+    task: Task
+    copies: list[tuple[Copy, int]]
+
+    @property
+    def summaries(self) -> Summaries:
+        return {copy.table.name: copy.summaries for copy, _ in self.copies}
+
+    def check(self) -> None:
+        for copy, clears in self.copies:
+            if copy.is_dropped or copy.clears != clears:
+                raise ColumnarError("a columnar copy was dropped, or a replica has moved")
+            if self.task.demand.at < copy.lowest:
+                raise ColumnarError("the snapshot is older than a columnar copy")
+
+
+class LocalReads:
+    """Runs tasks on this node."""
+
+    def __init__(self, node: NodeRole, copies: NodeCopies) -> None:
+        self._node, self._copies = node, copies
+        self._waiters: list[asyncio.Future[None]] = []
+        copies.after_write = self._wake
+
+    def replicas(self, start: bytes, end: bytes) -> list[RangeState]:
+        """Return this node's replicas of a span in key order, or none if it lacks some."""
+        states = (slot.replica.state for slot in self._node.store.slots.values())
+        found = [one for one in states if one and one.descriptor.start < end and start < one.descriptor.end]
+        found.sort(key=lambda one: one.descriptor.start)
+        for state in found:
+            if state.descriptor.start > start:
+                return []
+            start = state.descriptor.end
+        return found if start >= end else []
+
+    async def prepare(self, task: Task) -> CurrentCopies:
+        """Bring the copies up to the task's snapshot. Raises `ColumnarError`."""
+        demand = task.demand
+        for table in demand.tables if demand.counts or demand.waits else ():
+            self._copies.request(table, at_once=demand.waits)
+        copies = [await self._copies.built(table, waits=demand.waits) for table in demand.tables]
+        current = CurrentCopies(task, [(copy, copy.clears) for copy in copies])
+        current.check()
+        try:
+            async with asyncio.timeout(CATCH_UP_S):
+                await self._catch_up(task.spans or [table.span for table in demand.tables], demand.at)
+        except TxndbError as error:
+            raise ColumnarError(error.message) from error
+        except TimeoutError:
+            raise ColumnarError("a replica is behind, or its range does not answer") from None
+        for copy in copies:
+            await self._copies.fold(copy)
+        current.check()
+        return current
+
+    async def run(self, current: CurrentCopies, sql: ColumnarSql, bytes_max: int) -> Any:
+        """Run a query on prepared copies, and return an Arrow table."""
+        task, text, parameters = current.task, sql.text, dict(sql.parameters)
+        for copy, _ in current.copies:
+            text = text.replace(
+                copy.table.placeholder, copy.visible_rows(task.demand.at, task.spans, parameters)
+            )
+        if any(task.summaries.get(name, {}).keys() - own.keys() for name, own in current.summaries.items()):
+            raise ColumnarError("a column has a value that a copy cannot hold")
+        result = await self.query(text, parameters, {}, bytes_max)
+        current.check()
+        return result
+
+    async def query(
+        self, text: str, parameters: Mapping[str, Any], inputs: Mapping[str, Any], bytes_max: int
+    ) -> Any:
+        try:
+            return await self._copies.workers.query((text, parameters), inputs, bytes_max)
+        except ColumnarStoreError as error:
+            self._copies.on_failure(error.message)
+            raise
+
+    async def _catch_up(self, spans: Iterable[Span], at: Timestamp) -> None:
+        """Wait until the engine has all versions of the spans up to a timestamp."""
+        pieces = []
+        for start, end in spans:
+            if not (states := self.replicas(start, end)):
+                raise ColumnarError("the node has no replica of a range")
+            for state in states:
+                low, high = max(start, state.descriptor.start), min(end, state.descriptor.end)
+                if not state.gc_threshold <= at <= readable_ts(state, low, high):
+                    pieces.append((low, high))
+        await in_parallel(self._catch_up_with_leaseholder(start, end, at) for start, end in pieces)
+
+    async def _catch_up_with_leaseholder(self, start: bytes, end: bytes, at: Timestamp) -> None:
+        sender = self._node.sender
+        while start < end:
+            deadline_us = sender.deadline_us()
+            reached = min(end, (await sender.route(start, deadline_us)).end)
+            answer = await sender.send(start, api.ReadIndex(at, start, reached), deadline_us)
+            if isinstance(answer, api.AppliedIndex):
+                state = await self._applied(answer.range_id, answer.index)
+                if not state.descriptor.contains_span(start, reached) or at < state.gc_threshold:
+                    raise ColumnarError("a range has changed meanwhile")
+                start = reached
+
+    async def _applied(self, range_id: RangeId, index: int) -> RangeState:
+        while True:
+            slot = self._node.store.slots.get(range_id)
+            state = slot.replica.state if slot is not None else None
+            if state is not None and state.applied_index >= index:
+                return state
+            self._waiters.append(asyncio.get_running_loop().create_future())
+            await self._waiters[-1]
+
+    def _wake(self) -> None:
+        while self._waiters:
+            if not (waiter := self._waiters.pop()).done():
+                waiter.set_result(None)
+
+
+def abandon(tasks: Iterable[asyncio.Future[Any]]) -> None:
+    """Cancel tasks, whose errors no longer matter."""
+    for task in tasks:
+        task.cancel()
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+
+async def in_parallel(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Return the results of coroutines. The first error cancels the rest."""
+    tasks = list(map(asyncio.ensure_future, work))
+    try:
+        return list(await asyncio.gather(*tasks))
+    except (Exception, asyncio.CancelledError):
+        abandon(tasks)
+        raise

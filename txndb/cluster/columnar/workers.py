@@ -1,0 +1,129 @@
+"""Runs DuckDB's calls in worker threads: one for changes, and two for queries. DuckDB is started on first use."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from txndb.cluster.environment import IoExecutor
+from txndb.cluster.role import NodeRole
+from txndb.errors import ColumnarError
+from txndb.sql.executor.memory import Budget
+
+if TYPE_CHECKING:
+    from txndb.storage.duck import DuckConnection, DuckDatabase, Statement
+
+T = TypeVar("T")
+QUERY_WORKERS: Final = 2
+INTERRUPT_EVERY_S: Final = 0.02
+
+
+class DuckWorkers:
+    """A node's DuckDB and its threads. A call that is cancelled is interrupted."""
+
+    def __init__(self, node: NodeRole, budget: Budget) -> None:
+        self._node, self._budget = node, budget
+        self._database: DuckDatabase | None = None
+        self._writer: IoExecutor | None = None
+        self._idle: asyncio.Queue[IoExecutor] = asyncio.Queue()
+        self._starting = asyncio.Lock()
+        self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
+        self.used_us = 0
+        """When `start` was last called."""
+        self.arrow: Any = None
+        """The module `txndb.cluster.columnar.arrow`, once `start` has imported it."""
+
+    @property
+    def is_running(self) -> bool:
+        return self._database is not None
+
+    async def start(self) -> None:
+        """Import the libraries and open the database, unless that has happened."""
+        self.used_us = self._node.env.time.monotonic_us()
+        if self._database is None:
+            await asyncio.shield(self._node.spawn(self._open(), "starting DuckDB"))
+
+    async def _open(self) -> None:
+        env, limits = self._node.env, self._node.limits
+        async with self._starting:
+            if self._writer is None:
+                self._writer = env.open_worker("txndb-copies")
+                for _ in range(QUERY_WORKERS):
+                    self._idle.put_nowait(env.open_worker("txndb-queries"))
+            if self._database is None:
+                self.arrow = await self._writer.run(partial(importlib.import_module, f"{__package__}.arrow"))
+                spill_bytes = min(limits.columnar_bytes, self._node.store.free_bytes // 2)
+                self._database = await self._writer.run(
+                    partial(env.open_duckdb, self._budget.node_bytes, spill_bytes)
+                )
+
+    async def stop(self) -> None:
+        """Interrupt all calls, and delete the database. The next `start` makes an empty one."""
+        async with self._starting:
+            database, self._database = self._database, None
+            for connection, call in self._running.items():
+                self._interrupt(connection, call)
+            if self._running:
+                await asyncio.wait(list(self._running.values()))
+            if database is not None and self._writer is not None:
+                await self._writer.run(database.close)
+
+    async def write(self, statements: Sequence[Statement], inputs: Mapping[str, Any]) -> list[int]:
+        """Run statements after all earlier ones, and return how many rows each has changed."""
+        connection = self._connect()
+        assert self._writer is not None
+        return await self._call(self._writer, connection, partial(connection.write, statements, inputs), None)
+
+    async def query(self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int) -> Any:
+        """Run a query. It counts as a statement that uses all of its memory, so that others spill sooner."""
+        worker, budget = await self._idle.get(), self._budget
+        budget.bytes += budget.statement_bytes
+
+        def release() -> None:
+            budget.bytes -= budget.statement_bytes
+            self._idle.put_nowait(worker)
+
+        try:
+            connection = self._connect()
+        except ColumnarError:
+            release()
+            raise
+        return await self._call(
+            worker, connection, partial(connection.query, statement, inputs, bytes_max), release
+        )
+
+    def _connect(self) -> DuckConnection:
+        if self._database is None:
+            raise ColumnarError("the copies were dropped")
+        return self._database.connect()
+
+    async def _call(
+        self,
+        worker: IoExecutor,
+        connection: DuckConnection,
+        work: Callable[[], T],
+        then: Callable[[], None] | None,
+    ) -> T:
+        def on_done(done: asyncio.Future[T]) -> None:
+            del self._running[connection]
+            if not done.cancelled():
+                done.exception()  # the caller may have gone
+            if then is not None:
+                then()
+
+        call = self._running[connection] = asyncio.ensure_future(worker.run(work))
+        call.add_done_callback(on_done)
+        try:
+            return await asyncio.shield(call)
+        except asyncio.CancelledError:
+            self._interrupt(connection, call)
+            raise
+
+    def _interrupt(self, connection: DuckConnection, call: asyncio.Future[Any]) -> None:
+        """Interrupt a call until it has ended, because DuckDB forgets an interrupt that comes before a statement."""
+        if not call.done():
+            connection.interrupt()
+            asyncio.get_running_loop().call_later(INTERRUPT_EVERY_S, self._interrupt, connection, call)

@@ -1,0 +1,164 @@
+"""What SQL and a node's columnar copies know of each other: the tables that are copied, and the queries over them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.errors import ColumnarError
+from txndb.ids import Timestamp
+from txndb.sql import types
+from txndb.sql.catalog.descriptors import TableDesc, column_type, recorded
+from txndb.sql.types import core as t
+from txndb.sql.types.numeric.decimals import numeric_precision_scale
+
+_GROUPS: Final = {
+    "BOOLEAN": (t.BOOL,),
+    "BIGINT": (t.INT2, t.INT4, t.INT8, t.DATE, t.TIME, t.TIMESTAMP, t.TIMESTAMPTZ),
+    "HUGEINT": (t.NUMERIC,),
+    "DOUBLE": (t.FLOAT4, t.FLOAT8),
+    "VARCHAR": (t.TEXT, t.VARCHAR, t.BPCHAR),
+    "BLOB": (t.BYTEA, t.UUID),
+}
+_DUCKDB_TYPES: Final = {one.oid: name for name, group in _GROUPS.items() for one in group}
+BIGINT_DIGITS: Final = 18
+
+
+def duckdb_type(type_: t.SqlType) -> str | None:
+    """Return the type in which DuckDB holds the internal values of a type, or None if it is not on the allow-list."""
+    if type_.oid == t.NUMERIC.oid and type_.typmod >= 0:
+        precision, scale = numeric_precision_scale(type_.typmod)
+        return "BIGINT" if precision - min(scale, 0) <= BIGINT_DIGITS else "HUGEINT"
+    return "BIGINT" if type_.category == "E" and type_.kind == "int" else _DUCKDB_TYPES.get(type_.oid)
+
+
+class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
+    """A column of a copy. It is called `c` and its position. A numeric is an integer there, with its scale in `s`."""
+
+    position: int
+    kind: str
+    duckdb_type: str
+    missing: Any
+    """The stored form of its value in rows that were written before it was added."""
+
+
+class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
+    """All that a node needs to copy a table."""
+
+    table_id: int
+    index_id: int
+    columns: tuple[CopiedColumn, ...]
+    rows: float = 0.0
+    """An estimate, by which the progress of a build is shown."""
+
+    @property
+    def name(self) -> str:
+        return f"t{self.table_id}_{self.index_id}"
+
+    @property
+    def placeholder(self) -> str:
+        """What stands for its visible rows in a query."""
+        return f"<{self.name}>"
+
+    @property
+    def span(self) -> tuple[bytes, bytes]:
+        start = index_prefix(self.table_id, self.index_id)
+        return start, prefix_end(start)
+
+
+def copied_table(table: TableDesc, rows: float) -> CopiedTable:
+    """Describe the copy of a table, which has all stored columns whose types are on the allow-list."""
+    columns = []
+    for column in table.columns:
+        type_ = column_type(column)
+        if not column.virtual and (stored := duckdb_type(type_)) is not None:
+            missing = None if column.missing is None else types.parse_text(type_, column.missing)
+            missing = str(missing) if type_.kind == "decimal" and missing is not None else missing
+            columns.append(CopiedColumn(column.position, type_.kind, stored, missing))
+    return CopiedTable(table.id, table.primary.id, tuple(columns), rows)
+
+
+def columnar_option(table: TableDesc) -> str:
+    """Return the table's storage parameter `columnar`: on, off or auto."""
+    options = recorded(table).get("reloptions", ()) if table.recorded else ()
+    return next((str(one[9:]) for one in options if one.startswith("columnar=")), "auto")
+
+
+class ColumnSummary(msgspec.Struct, frozen=True, array_like=True):
+    """Bounds on all values that a column has had, from which a query learns how wide its arithmetic must be."""
+
+    bits: int = 0
+    """Every magnitude is below two to this power. A numeric counts as an integer at the highest scale."""
+    scales: tuple[int, ...] = ()
+    """The lowest and highest scale of numerics. For floats these count binary digits."""
+
+    def merged(self, other: ColumnSummary, kind: str) -> ColumnSummary:
+        both = (*self.scales, *other.scales)
+        if kind != "decimal" or not both:
+            return ColumnSummary(max(self.bits, other.bits), both and (min(both), max(both)))
+        bits = max(
+            ((10 ** (max(both) - one.scales[1]) << one.bits) - 1).bit_length()
+            for one in (self, other)
+            if one.scales
+        )
+        return ColumnSummary(bits, (min(both), max(both)))
+
+
+Summaries = dict[str, dict[int, ColumnSummary]]
+"""The summaries of each copy by its name, and of each column by its position. A column that cannot be used has none."""
+
+
+class ColumnarSql(msgspec.Struct, frozen=True, array_like=True):
+    """A query for DuckDB. The text is generated, and all constants are among the parameters (rule V6)."""
+
+    text: str
+    parameters: dict[str, Any]
+
+
+class Fragment(msgspec.Struct, frozen=True):
+    """A query over one table that runs beside its ranges. The main query reads all its results as `name`."""
+
+    name: str
+    table: CopiedTable
+    sql: ColumnarSql
+
+
+class Demand(msgspec.Struct, frozen=True, array_like=True):
+    """A statement's wish to read copies."""
+
+    tables: tuple[CopiedTable, ...]
+    at: Timestamp
+    row_cost_us: float
+    """What the statement would cost on rows, by which a slow replica is recognized."""
+    counts: bool = True
+    """Whether it counts towards building the copies, which a plain EXPLAIN does not."""
+    waits: bool = False
+    """Whether it has missing copies built, and waits for them."""
+
+
+class ColumnarRead(Protocol):
+    """Copies that are known to be current at a snapshot."""
+
+    summaries: Summaries
+    is_distributed: bool
+    """Whether no node holds all ranges, so that each table must be read by a fragment."""
+    nodes: set[int]
+    """The nodes whose copies have answered."""
+
+    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
+        """Return the result as an Arrow table. Raises `ColumnarError`."""
+
+
+class ColumnarCopies:
+    """The copies of a cluster, as one node's sessions see them. This base class has none."""
+
+    def obstacle(self) -> str:
+        """Return why this node cannot use copies at all, or ""."""
+        return "this server is no node of a cluster"
+
+    async def open(self, demand: Demand) -> ColumnarRead:
+        """Bring the copies up to the snapshot. Raises `ColumnarError`."""
+        raise ColumnarError(self.obstacle())

@@ -1,0 +1,1 @@
+"""Translates logical plans to SQL for DuckDB, whose answers are exactly those of the row executor (rules V5 and V6)."""

@@ -1,0 +1,135 @@
+"""Runs the parts of a query that read columnar copies, or else runs the query on rows (rules V4 and V5).
+
+All parts run before the first row is made. So whatever goes wrong with them, the statement can still run on rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from decimal import Decimal
+from functools import partial
+from itertools import repeat
+from typing import Any, NamedTuple
+
+from txndb.errors import ColumnarError, SqlError
+from txndb.ids import Timestamp
+from txndb.sql.bridge import interruptible
+from txndb.sql.catalog.columnar import ColumnarRead, ColumnarSql, Demand, Fragment
+from txndb.sql.catalog.virtual import session_of
+from txndb.sql.columnar.queries import Translator
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import Col
+
+
+class Part(NamedTuple):
+    """A part of a plan, with the compiled function of its constants."""
+
+    plan: ph.ColumnarRows
+    constants: Callable[[Any, Sequence[Any], Any], Sequence[Any]]
+
+
+class TranslatedPart(NamedTuple):
+    """A part that is ready to run."""
+
+    number: int
+    read: ColumnarRead
+    sql: ColumnarSql
+    fragments: list[Fragment]
+    columns: list[Col]
+
+
+class ColumnarResult(NamedTuple):
+    """An Arrow table with these columns. Numerics are text in it."""
+
+    table: Any
+    columns: list[Col]
+
+
+class ColumnarScan(Operator):
+    """Emits the result of a part. Columns that nothing reads are NULL."""
+
+    number: int
+    layout: dict[int, int]
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        table, columns = x.shared[~self.number]
+        for first in range(0, table.num_rows, PAUSE_ROWS):
+            batch = table.slice(first, PAUSE_ROWS)
+            slots: list[Any] = [repeat(None)] * len(self.layout)
+            for column, array in zip(columns, batch.columns, strict=False):
+                values = array.to_pylist()
+                if column.type.kind == "decimal":
+                    values = [text and Decimal(text) for text in values]
+                slots[self.layout[column.id]] = values
+            yield list(zip(*slots, strict=False)) if columns else [(None,) * len(slots)] * batch.num_rows
+            await x.yield_to_loop(batch.num_rows)
+
+
+class ColumnarChoice(Operator):
+    """Runs `columnar` if all of its parts succeed, and otherwise `on_rows`."""
+
+    parts: list[Part]
+    columnar: Operator
+    on_rows: Operator
+    row_cost_us: float
+
+    async def translate(self, x: ExecContext, *, counts: bool = True) -> list[TranslatedPart]:
+        """Bring the copies up to the statement's snapshot, and make the queries. Raises `ColumnarError`."""
+        info, made, errors = session_of(x.env).info, [], []
+        if obstacle := info.columnar.obstacle():
+            raise ColumnarError(obstacle)
+        waits = info.planner_settings.columnar == "on"
+        demands = [
+            Demand(one.plan.tables, _snapshot(x, one.plan), self.row_cost_us, counts, waits)
+            for one in self.parts
+        ]
+        for part, demand in zip(self.parts, demands, strict=True):
+            try:
+                made.append(await _translated(x, part, await info.columnar.open(demand)))
+            except ColumnarError as error:  # the other parts still ask for their copies
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        return made
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        with x.holding() as hold:
+            chosen, results, nodes = self.columnar, {}, set[int]()
+            try:
+                for part in await self.translate(x):
+                    table = await part.read.run(part.sql, part.fragments)
+                    results[~part.number], nodes = (
+                        ColumnarResult(table, part.columns),
+                        nodes | part.read.nodes,
+                    )
+                    hold.add(table.nbytes)
+                x.work.columnar = sorted(nodes)
+            except ColumnarError as error:
+                chosen, results, x.work.columnar = self.on_rows, {}, error.message
+                hold.clear()
+            x.shared.update(results)
+            try:
+                async for batch in chosen.batches(x):
+                    yield batch
+            finally:
+                for key in results:
+                    x.shared.pop(key, None)
+
+
+def _snapshot(x: ExecContext, part: ph.ColumnarRows) -> Timestamp:
+    found = [x.view.snapshot_of(*table.span) for table in part.tables]
+    if None in found or found[0] is None:
+        raise ColumnarError("the transaction takes locks, or has written to one of the tables")
+    return found[0]
+
+
+async def _translated(x: ExecContext, part: Part, read: ColumnarRead) -> TranslatedPart:
+    try:
+        constants = dict(zip(map(id, part.plan.constants), part.constants((), x.params, x.env), strict=True))
+    except SqlError as error:
+        raise ColumnarError("a constant expression fails") from error
+    translator = Translator(read.summaries, constants, x.env.zone, is_distributed=read.is_distributed)
+    sql, columns = await interruptible(partial(translator.query, part.plan.query))
+    return TranslatedPart(part.plan.number, read, sql, translator.fragments, columns)

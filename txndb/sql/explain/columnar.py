@@ -1,0 +1,53 @@
+"""Describes a part of a plan that runs on columnar copies. DuckDB chooses its methods, so it is shown as one node."""
+
+from __future__ import annotations
+
+from txndb.sql.explain.expressions import ExprPrinter, conjunction
+from txndb.sql.explain.nodes import Node
+from txndb.sql.explain.scans import ScanDescriber
+from txndb.sql.plan import logical as lo
+
+_OPERATIONS = {
+    lo.Join: "Join",
+    lo.Aggregation: "Aggregate",
+    lo.Window: "Window",
+    lo.Sort: "Sort",
+    lo.Limit: "Limit",
+    lo.Distinct: "Unique",
+    lo.SetOp: "SetOp",
+    lo.Apply: "SubPlan",
+}
+
+
+def describe_columnar(query: lo.Logical, printer: ExprPrinter, scans: ScanDescriber) -> Node:
+    """Return the node of a part, and let the printer learn its columns."""
+    relations, filters, operations = [], [], dict[str, None]()
+
+    def visit(node: lo.Logical) -> None:
+        if isinstance(node, lo.Apply):
+            printer.outer_params |= dict.fromkeys(
+                (node.param or 0, *(index for _, index in node.outer)), "$0"
+            )
+        for below in node.inputs():
+            visit(below)
+        if type(node) in _OPERATIONS:
+            operations[_OPERATIONS[type(node)]] = None
+        if isinstance(node, lo.Scan):
+            alias = scans.unique_alias(node.alias)
+            pairs = zip(node.columns, node.table.columns, strict=True)
+            scans.name_columns(node.table, alias, {col.id: column.position for col, column in pairs})
+            relations.append(scans.on_table("", node.table, alias).title.removeprefix("on "))
+            filters.extend(printer.texts(node.filters))
+        elif isinstance(node, lo.Project):
+            printer.define(node.definitions().items())
+        elif isinstance(node, lo.Aggregation):
+            printer.define(
+                zip((column.id for column in node.columns), (*node.keys, *node.aggregates), strict=True)
+            )
+        for column in node.columns:
+            if column.id not in printer.columns:
+                printer.name(column.id, "columnar", column.name or "column")
+
+    visit(query)
+    details = {"Relations": relations, "Filter": conjunction(filters), "Operations": list(operations)}
+    return Node("Custom Scan", "Custom Scan (Columnar)", {"Custom Plan Provider": "Columnar"}, details)

@@ -1,0 +1,114 @@
+"""Chooses between rows and columnar copies, for a whole query or for parts of it.
+
+A query that is expensive on rows is planned a second time. Each part that DuckDB can compute exactly, and more cheaply,
+then becomes one operator. Both plans are kept, because only an execution can tell whether the copies can answer.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final
+
+from txndb.errors import ColumnarError
+from txndb.sql.catalog.columnar import columnar_option, copied_table
+from txndb.sql.columnar.queries import Translator
+from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, Wanted, holding
+from txndb.sql.optimizer.physical_planner import PhysicalPlanner
+from txndb.sql.plan import logical as lo
+from txndb.sql.plan import physical as ph
+
+TABLE_ROWS_MIN: Final = 50_000
+"""A part must read a table of this size, or one with columnar = on, to be worth any copies."""
+
+
+class ColumnarPlanner(PhysicalPlanner):
+    """A planner that uses copies where it can. `rows` has planned the same statement without them."""
+
+    def __init__(self, context: PlanContext, rows: PhysicalPlanner, statement: lo.Logical) -> None:
+        super().__init__(context)
+        self.parts: dict[lo.Logical, ph.ColumnarRows | None] = {}
+        self.reason = ""
+        """Why the largest part that was turned down runs on rows."""
+        self._rows, self._is_forced = rows, context.settings.columnar == "on"
+        self._references = _cte_references(statement)
+
+    def choose(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
+        if node not in self.parts:
+            try:
+                self.parts[node] = self._part(node)
+            except ColumnarError as error:
+                self.parts[node], self.reason = None, self.reason or error.message
+        part = self.parts[node]
+        if part and (self._is_forced or part.cost < wanted.cost_of(self._rows.choose(node, wanted))):
+            return part
+        return super().choose(node, wanted)
+
+    def _part(self, node: lo.Logical) -> ph.ColumnarRows | None:
+        on_rows, statistics = self._rows.choose(node, ALL_ROWS), self._context.statistics
+        if on_rows.cost < costs.COLUMNAR_QUERY and not self._is_forced:
+            return None
+        if any(count < self._references[number] for number, count in _cte_references(node).items()):
+            return None  # all references to a CTE must see the same rows
+        translator = Translator()
+        _, columns = translator.query(node)
+        tables = translator.tables.values()
+        is_large = any(
+            statistics(one).rows >= TABLE_ROWS_MIN or columnar_option(one) == "on" for one in tables
+        )
+        if not (is_large or self._is_forced):
+            return None
+        scanned = sum(statistics(table).rows * (count + 1) for table, count in translator.columns_read)
+        cost = costs.of_columnar(
+            len(translator.columns_read), scanned, on_rows.cost, on_rows.rows, len(columns)
+        )
+        return ph.ColumnarRows(
+            rows=on_rows.rows,
+            startup_cost=cost,
+            cost=cost,
+            number=len(self.parts),
+            query=node,
+            tables=tuple(copied_table(table, statistics(table).rows) for table in tables),
+            constants=tuple(translator.parameters.wanted.values()),
+            **holding(node.columns),
+        )
+
+
+def with_columnar(
+    context: PlanContext,
+    planner: PhysicalPlanner,
+    query: lo.Logical,
+    plan: Callable[[PhysicalPlanner], ph.Physical],
+) -> tuple[ph.Physical, str]:
+    """Return the plan of a query, and why it does not use copies if that might surprise."""
+    on_rows, setting = plan(planner), context.settings.columnar
+    context.has_choices |= _scans_a_table(on_rows)
+    is_large = any(
+        statistics.rows >= TABLE_ROWS_MIN or columnar_option(table) == "on"
+        for table, statistics in context.tables.values()
+    )
+    if not context.tables or (setting != "on" and not (is_large and on_rows.cost >= costs.COLUMNAR_QUERY)):
+        return on_rows, ""
+    context.has_choices = True
+    if setting == "off" or context.is_draft:
+        return on_rows, "txndb.columnar is off"
+    if context.locking:
+        return on_rows, "the statement takes locks"
+    mixed = ColumnarPlanner(context, planner, query)
+    columnar = plan(mixed)
+    if not any(ph.columnar_parts(columnar)) or (setting != "on" and columnar.cost >= on_rows.cost):
+        return on_rows, mixed.reason or "rows are cheaper"
+    estimates: dict[str, Any] = {name: getattr(columnar, name) for name in ph.Physical.__struct_fields__}
+    return ph.ColumnarChoice(columnar=columnar, on_rows=on_rows, reason=mixed.reason, **estimates), ""
+
+
+def _scans_a_table(node: ph.Physical) -> bool:
+    """Whether a plan reads a whole table, so that it must be chosen again when that has grown."""
+    return (isinstance(node, ph.IndexScan) and not node.bounds.exprs()) or any(
+        map(_scans_a_table, node.inputs())
+    )
+
+
+def _cte_references(node: lo.Logical) -> Counter[int]:
+    return Counter(one.number for one in lo.walk_plan(node) if isinstance(one, lo.Shared))

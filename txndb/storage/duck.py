@@ -1,0 +1,124 @@
+"""An embedded DuckDB, which holds a node's columnar copies. Importing this module takes about half a second.
+
+Nothing here is durable: the database has no log, and its directory is emptied when it is opened. DuckDB starts no
+threads, so a statement runs on the thread that calls it. It loads no extension, and can touch no file outside of that
+directory (rule V6).
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+
+from txndb.errors import ColumnarError, ColumnarStoreError
+
+BATCH_ROWS: Final = 65_536
+Statement = tuple[str, Mapping[str, Any]]
+
+
+class DuckDatabase:
+    """A database in `directory`. With `in_memory` only what exceeds `memory_bytes` goes there, if there is one."""
+
+    def __init__(
+        self, directory: Path | None, memory_bytes: int, spill_bytes: int, *, in_memory: bool
+    ) -> None:
+        self._directory = directory
+        config: dict[str, Any] = {
+            "threads": 1,
+            "memory_limit": f"{memory_bytes}B",
+            "temp_directory": "" if directory is None else str(directory / "spill"),
+            "max_temp_directory_size": f"{spill_bytes}B",
+            "autoinstall_known_extensions": False,
+            "autoload_known_extensions": False,
+            "python_enable_replacements": False,
+        }
+        try:
+            if directory is not None:
+                shutil.rmtree(directory, ignore_errors=True)
+                directory.mkdir(0o700)
+            self._connection = duckdb.connect(config=config)
+            self._attach(None if in_memory else directory)
+        except (duckdb.Error, OSError) as error:
+            raise ColumnarStoreError(f"DuckDB cannot start: {error}") from error
+        warm_up = self.connect()  # both libraries import more when they are first used
+        warm_up.query(("SELECT $one FROM given", {"one": 1}), {"given": pa.table({"a": [1]})}, 1024)
+
+    def _attach(self, directory: Path | None) -> None:
+        execute = self._connection.execute
+        if directory is None:
+            execute("ATTACH ':memory:' AS copies (COMPRESS)")
+        else:
+            path = str(directory / "copies.duckdb").replace("'", "''")
+            execute(f"ATTACH '{path}' AS copies (RECOVERY_MODE 'no_wal_writes', STORAGE_VERSION 'latest')")
+        execute("PRAGMA disable_checkpoint_on_shutdown")
+        execute("SET enable_external_access = false; SET lock_configuration = true")
+
+    def connect(self) -> DuckConnection:
+        """Return a connection for one call. This does not block."""
+        try:
+            return DuckConnection(self._connection.cursor())
+        except duckdb.Error as error:
+            raise ColumnarStoreError(f"DuckDB has failed: {error}") from error
+
+    def close(self) -> None:
+        """Free the memory and delete the files."""
+        self._connection.close()
+        if self._directory is not None:
+            shutil.rmtree(self._directory, ignore_errors=True)
+
+
+class DuckConnection:
+    """Runs one call, and is closed by it. `inputs` are Arrow tables that the statements read by name."""
+
+    def __init__(self, cursor: duckdb.DuckDBPyConnection) -> None:
+        self._cursor = cursor
+
+    def interrupt(self) -> None:
+        """End the running statement, from another thread. This has no effect on one that has not begun."""
+        with suppress(duckdb.Error):
+            self._cursor.interrupt()
+
+    def write(self, statements: Sequence[Statement], inputs: Mapping[str, Any]) -> list[int]:
+        """Run statements, and return how many rows each has changed."""
+        try:
+            with self._cursor as cursor:
+                self._register(inputs)
+                return [(cursor.execute(*statement).fetchone() or (0,))[0] for statement in statements]
+        except duckdb.Error as error:
+            raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
+
+    def query(self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int) -> Any:
+        """Return the result as an Arrow table. An error's text is dropped, because it may show rows that are hidden."""
+        try:
+            with self._cursor as cursor:
+                self._register(inputs)
+                reader, batches = cursor.execute(*statement).to_arrow_reader(BATCH_ROWS), []
+                for batch in reader:
+                    batches.append(batch)
+                    if (bytes_max := bytes_max - batch.nbytes) < 0:
+                        raise ColumnarError("the result is too large to hold in memory")
+                return pa.Table.from_batches(batches, reader.schema)
+        except (duckdb.FatalException, duckdb.InternalException) as error:
+            raise ColumnarStoreError(f"DuckDB has failed with {type(error).__name__}") from error
+        except (duckdb.Error, pa.ArrowException, OSError) as error:
+            raise ColumnarError(f"DuckDB has stopped with {type(error).__name__}") from error
+
+    def _register(self, inputs: Mapping[str, Any]) -> None:
+        """Arrow has no 128-bit integers, so they travel as decimals."""
+        for name, table in inputs.items():
+            columns = (
+                f"CAST({one.name} AS HUGEINT) AS {one.name}" if pa.types.is_decimal(one.type) else one.name
+                for one in table.schema
+            )
+            self._cursor.register(f"arrow_{name}", table)
+            self._cursor.execute(f"CREATE TEMP VIEW {name} AS SELECT {', '.join(columns)} FROM arrow_{name}")
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).partition("\n")[0]
