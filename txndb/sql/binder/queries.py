@@ -99,7 +99,8 @@ class QueryBinder:
     ) -> tuple[Logical, list[str]]:
         """Bind a query in a new scope, whose parent is the enclosing query's. Return its plan and column names.
 
-        With `keep_unknown`, untyped constants in the target list stay untyped, for `coerce_unknown_outputs`.
+        With `keep_unknown`, untyped constants in the target list stay untyped, for `coerce_unknown_outputs`. Those
+        that are sorted, grouped or compared for DISTINCT become text all the same.
         """
         self.st.define(query.with_, scope, query)
         try:
@@ -130,7 +131,7 @@ class QueryBinder:
             case ast.SetOperation():
                 plan, names = self._set_operation(body, scope)
             case ast.Query():
-                plan, names = self.bind_query(body, scope)
+                plan, names = self.bind_query(body, scope, keep_unknown=keep_unknown and not query.order_by)
         if query.order_by:
             plan = self._sort_output(query, plan, names, scope)
         return plan, names
@@ -252,9 +253,10 @@ class QueryBinder:
             return plan
         exprs: list[Expr] = list(plan.exprs if isinstance(plan, Project) else plan.columns)
         below = plan.input if isinstance(plan, Project) else plan
-        cols = list(plan.columns)
+        cols, constants = list(plan.columns), _untyped_constants(below)
         for i, (expr, type_) in enumerate(zip(exprs, types, strict=False)):
             if expr.type.oid == UNKNOWN.oid:
+                expr = constants.get(expr.id, expr) if isinstance(expr, Col) else expr
                 known = isinstance(expr, Const | Param)
                 exprs[i] = coerce(self.st, expr, type_.base if known else TEXT, "i" if known else "e")
                 cols[i] = self.st.new_col(exprs[i].type, cols[i].name)
@@ -293,6 +295,18 @@ class QueryBinder:
             items.append(sort_item(exprs, key, col))
         plan = Sort(plan.columns, plan, tuple(items))
         return self.with_ties(query, plan, items, scope) if query.with_ties else plan
+
+
+def _untyped_constants(plan: Logical) -> dict[int, Expr]:
+    """Return the untyped constants of a target list by their column ids, also from below a sort or a limit."""
+    found: dict[int, Expr] = {}
+    while plan.inputs() and any(column.type.oid == UNKNOWN.oid for column in plan.columns):
+        if isinstance(plan, Project):
+            found |= {
+                id_: expr for id_, expr in plan.definitions().items() if isinstance(expr, Const | Param)
+            }
+        plan = plan.inputs()[0]
+    return found
 
 
 def output_column(
@@ -335,9 +349,7 @@ class SelectBinder:
         *,
         keep_unknown: bool = False,
     ) -> None:
-        self.keep_unknown = (
-            keep_unknown and not select.distinct and not query.order_by and not select.group_by
-        )
+        self.keep_unknown = keep_unknown and (not select.distinct or bool(select.distinct_on))
         self.queries = queries
         self.st = queries.st
         self.query = query
@@ -453,6 +465,7 @@ class SelectBinder:
             keys_of(*items) if sets is None else tuple(dict.fromkeys(node for keys in sets for node in keys))
         )
         keys = [self._group_key(node, targets) for node in nodes]
+        exprs = [target.expr for target in targets] + exprs[len(targets) :]  # a key may have become text
         if resolver := self.st.resolving(self.select):
             bound = {node: node for node in nodes}
             resolver.duplicates |= {
@@ -509,6 +522,8 @@ class SelectBinder:
                 resolver.duplicates[node.pos] = written
             else:
                 resolver.values[node.pos] = Node("literal", ("integer", at + 1))
+        if targets[at].expr.type.oid == UNKNOWN.oid:
+            targets[at].expr = coerce(self.st, targets[at].expr, TEXT, "i")
         return targets[at].expr
 
     def _written_as(self, node: ast.Expr, targets: list[_Target]) -> Expr | None:
