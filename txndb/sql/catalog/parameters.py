@@ -20,6 +20,7 @@ _MEMORY: Final = {"B": 1 / 1024, "kB": 1, "MB": 2**10, "GB": 2**20, "TB": 2**30}
 _UNITS: Final[dict[str, dict[str, float]]] = {
     "": {},
     "ms": _TIME,
+    "s": {unit: size / 1000 for unit, size in _TIME.items()},
     "kB": _MEMORY,
     "8kB": {unit: size / 8 for unit, size in _MEMORY.items()},
 }
