@@ -59,11 +59,28 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     "AT": frozenset(("TIME",)),
     "IF": frozenset(("EXISTS", "NOT")),
     "ISOLATION": frozenset(("LEVEL",)),
+    "EXCLUDE": frozenset(("LPAR", "USING", "CURRENT", "GROUP", "TIES", "NO")),
 }
 """Where an identifier would fit as well, these words are key words only before one of the listed tokens."""
 
-_NAMES_BEFORE: Final = {"ADMIN": ("FROM", "COMMA"), "ROLE": ("DOT",), "SESSION": ("DOT",)}
-"""These words are identifiers before the listed tokens: `REVOKE admin FROM …`, `SET LOCAL session.tenant = …`."""
+_OBJECT_KINDS: Final = (
+    "DATABASE",
+    "DOMAIN",
+    "FUNCTION",
+    "PROCEDURE",
+    "ROUTINE",
+    "SCHEMA",
+    "SEQUENCE",
+    "TYPE",
+)
+_NAMES_BEFORE: Final = {
+    "ADMIN": ("FROM", "COMMA"),
+    "ROLE": ("DOT",),
+    "SESSION": ("DOT",),
+    **dict.fromkeys(_OBJECT_KINDS, ("TO", "FROM", "COMMA", "DOT")),
+}
+"""These words are identifiers before the listed tokens: `REVOKE admin FROM …`, `SET LOCAL session.tenant = …`,
+`GRANT SELECT ON domain TO …`."""
 
 _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "NOT": (frozenset(("BETWEEN", "IN", "LIKE", "ILIKE", "SIMILAR")), "NOT_LA"),
@@ -73,7 +90,8 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
 }
-"""The next word decides what these words mean, as in PostgreSQL's base_yylex. AS OF also needs SYSTEM."""
+"""The next word decides what these words mean, as in PostgreSQL's base_yylex. AS OF also needs SYSTEM, and
+WITH TIME needs ZONE."""
 
 
 Action = Callable[..., Any]
@@ -186,6 +204,8 @@ def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
         if rule is None or tokens[at + 1][0] not in rule[0]:
             continue
         if rule[1] == "AS_LA" and tokens[at + 2][0] != "SYSTEM":
+            continue
+        if (token[0], tokens[at + 1][0]) == ("WITH", "TIME") and tokens[at + 2][0] != "ZONE":
             continue
         tokens[at] = Token(rule[1], token.value, token.start, token.end)
     return tokens
