@@ -68,6 +68,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/catalog.py
 	$(BIN)/python bench/costs.py
+	$(BIN)/python bench/analytics.py
 	$(BIN)/python bench/queries.py shop --nodes 1 3
 
 ledger: $(STAMP)

@@ -54,6 +54,17 @@ class Server:
                     copy.write(piece)
         for text in (*suite.definitions, "VACUUM ANALYZE" if self.is_postgres else "ANALYZE"):
             self.connection.execute(text)
+        self.settle()
+
+    def prepare(self, suite: Suite, changed_percent: int) -> None:
+        """Ask each query twice, so that txndb builds the columnar copies that it wants, and then change some rows."""
+        for query in () if self.is_postgres else suite.queries * 2:
+            self.connection.execute(query.text, query.values)
+        self.settle()
+        for text in suite.changes if changed_percent else ():
+            self.connection.execute(text.format(percent=changed_percent))
+
+    def settle(self) -> None:
         for _ in range(SETTLE_S_MAX):
             before_ms = processor_ms(self.pids)
             time.sleep(1)
@@ -75,11 +86,12 @@ class Server:
         ]
 
 
-def run(suite: Suite, sizes: Sequence[int]) -> tuple[str, bool]:
+def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int) -> tuple[str, bool]:
     """Return the table for clusters of these sizes, and whether all answers were equal."""
     with temporary_postgres() as url:
         peer = Server(url)
         peer.load(suite)
+        peer.prepare(suite, changed_percent)
         expected = [peer.measure(query) for query in suite.queries]
     rows = [[query.name, f"{ms:,.2f} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
     last, is_right = ["**geometric mean**", ""], True
@@ -89,6 +101,8 @@ def run(suite: Suite, sizes: Sequence[int]) -> tuple[str, bool]:
                 wait_replicated(cluster.nodes)
             server = Server(cluster.nodes[0].url, [node.info.pid for node in cluster.nodes])
             server.load(suite)
+            server.connection.execute(f"SET txndb.columnar = {columnar}")
+            server.prepare(suite, changed_percent)
             ratios = []
             for row, query, (peer_ms, answer) in zip(rows, suite.queries, expected, strict=True):
                 ms, found = server.measure(query)
@@ -97,7 +111,7 @@ def run(suite: Suite, sizes: Sequence[int]) -> tuple[str, bool]:
                 row.append(
                     f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{'' if found == answer else ' **wrong answer**'}"
                 )
-            last.append(f"**{geometric_mean(ratios):.1f}**")
+            last.append(f"**{geometric_mean(ratios):.2g}**")
     head = ["query", "PostgreSQL", *(f"times that, {size} node{'s' * (size > 1)}" for size in sizes)]
     lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]
     return "\n".join(lines) + "\n", is_right
@@ -109,10 +123,14 @@ def main() -> int:
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("--scale", type=float, help="1 for shop and 0.1 for tpch, if not given")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1], help="the sizes of the clusters")
+    parser.add_argument("--columnar", choices=("auto", "on", "off"), default="auto", help="txndb.columnar")
+    parser.add_argument("--change", type=int, default=0, metavar="PERCENT", help="change rows of tpch first")
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
+    if options.change and options.suite != "tpch":
+        parser.error("only tpch has --change")
     make, scale = SUITES[options.suite]
-    text, is_right = run(make(options.scale or scale), options.nodes)
+    text, is_right = run(make(options.scale or scale), options.nodes, options.columnar, options.change)
     print(text)
     if options.write is not None:
         replace_between(options.write, options.suite, text)

@@ -25,3 +25,5 @@ class Suite(NamedTuple):
     definitions: list[str]
     """Statements that run after the tables are loaded."""
     queries: list[Query]
+    changes: tuple[str, ...] = ()
+    """Statements that change `{percent}` of the rows of the large tables."""

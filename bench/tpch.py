@@ -1,6 +1,6 @@
 """TPC-H's tables and 22 queries. They come from DuckDB's tpch extension, which the project does not depend on:
 
-pip install duckdb==1.5.5 duckdb-extension-tpch==1.5.5
+pip install duckdb-extension-tpch==1.5.5
 """
 
 from __future__ import annotations
@@ -33,6 +33,13 @@ INDEXES = (
     "lineitem (l_suppkey)",
 )
 """The foreign keys that no primary key begins with."""
+CHANGES = (
+    "UPDATE lineitem SET l_quantity = l_quantity + 1 WHERE l_partkey % 100 < {percent}",
+    "UPDATE orders SET o_totalprice = o_totalprice + 1 WHERE o_custkey % 100 < {percent}",
+    "UPDATE partsupp SET ps_availqty = ps_availqty + 1 WHERE ps_partkey % 100 < {percent}",
+    "UPDATE part SET p_size = p_size + 1 WHERE p_partkey % 100 < {percent}",
+    "UPDATE customer SET c_acctbal = c_acctbal + 1 WHERE c_custkey % 100 < {percent}",
+)
 
 
 def pieces(duck: Any, name: str) -> Iterator[bytes]:
@@ -62,4 +69,4 @@ def tpch(scale: float) -> Suite:
         tables.append(Table(name, f"{columns}, PRIMARY KEY ({key})", partial(pieces, duck, name)))
     found = duck.execute("SELECT query_nr, query FROM tpch_queries() ORDER BY 1").fetchall()
     queries = [Query(f"Q{number}", text) for number, text in found]
-    return Suite(tables, [f"CREATE INDEX ON {index}" for index in INDEXES], queries)
+    return Suite(tables, [f"CREATE INDEX ON {index}" for index in INDEXES], queries, CHANGES)

@@ -9,7 +9,7 @@ it got with each span, and age=N.
     get … grace=US                         wait for younger holders, for at most so long (K9)
     probe ORIGIN HOLDER TARGET             a probe arrives
     scan NAME FROM TO [x] [limit=N] [reverse=1] [wait=US]
-    snapget AT KEY…                        snapshot reads; snapscan AT FROM TO
+    snapget AT KEY…                        snapshot reads; snapscan AT FROM TO; readindex AT FROM TO
     onephase NAME k=v|k=- … [at=N] [before=N] [after=N] [reads=no]      candidate 0, unless at=
     prepare NAME anchor=K k=v …            validate NAME at=N [K|A..B …]      default: everything read
     decide NAME anchor=K at=N K K …        (first and last key of each participant)
@@ -217,6 +217,8 @@ def format_response(response: api.Response) -> str:
             rows = " ".join(f"{key.decode()}={value.decode()}" for key, value in response.rows)
             resume = f" resume={response.resume.decode()!r}" if response.resume else ""
             return f"rows {rows} newest={format_stamp(response.newest)}{resume}"
+        case api.AppliedIndex():
+            return f"applied index={response.index}"
         case api.Prepared():
             return f"prepared bound={format_stamp(response.bound)}"
         case api.BoundFixed():
@@ -361,6 +363,10 @@ class RangeScript:
     def _do_snapscan(self, command: Command) -> None:
         start, end = (word.encode() for word in command.args[1:3])
         self._send(api.SnapshotScan(stamp(int(command.args[0])), start, end, 0, False, b""))
+
+    def _do_readindex(self, command: Command) -> None:
+        start, end = (word.encode() for word in command.args[1:3])
+        self._send(api.ReadIndex(stamp(int(command.args[0])), start, end))
 
     def _do_onephase(self, command: Command) -> None:
         name, txn, token = self._txn(command)

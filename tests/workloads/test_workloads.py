@@ -18,6 +18,7 @@ from txndb.workloads.append import Append
 from txndb.workloads.verdicts import judge
 
 DONE: dict[str, set[str]] = {
+    "analytics": {"read", "transfer"},
     "append": {"txn"},
     "bank": {"read", "transfer"},
     "comments": {"read", "write"},

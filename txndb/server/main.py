@@ -168,6 +168,8 @@ class NodeProcess:
             await asyncio.gather(self._advice, return_exceptions=True)
         if self._transport is not None:
             await self._transport.set_serving(False)
+        if self._node is not None:
+            self._node.sql.columnar.copies.stop_soon()
         if self._pg is not None:
             await self._pg.drain(self.config.drain_timeout_s if drain else 0.0)
         if self._node is not None:

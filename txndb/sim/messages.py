@@ -87,6 +87,7 @@ class ExtendedSession:
         self._savepoints: list[str] = []
         self._looks: list[_OpenPortal] = []
         self._bound = 0
+        self._reads_committed = False
 
     @property
     def status(self) -> str:
@@ -98,6 +99,7 @@ class ExtendedSession:
         if self.status == "I":
             self._extended = self._rng.random() < self._share()
             self._savepoints, self._looks = [], []
+            self._reads_committed = sql.endswith("READ COMMITTED")
             if self._extended and sql == "BEGIN" and self._rng.random() < 0.5:
                 self._batch = "T"
                 return StatementResult("BEGIN")
@@ -194,7 +196,8 @@ class ExtendedSession:
         if not _is_query(sql):
             result: QueryResult = await self._run(sql, params)
             return result
-        looked = self._rng.random() < _LOOKS_SHARE
+        is_repeatable = not self._reads_committed or " FOR " in sql
+        looked = self._rng.random() < _LOOKS_SHARE and is_repeatable
         self._bound += looked
         portal = f"look{self._bound}"
         first = await self._run(sql, params, portal, max_rows=1) if looked else None

@@ -63,7 +63,9 @@ PATHS: Final = "paths"
 PATHS_SHARE: Final = 0.06
 BATCHES: Final = "batches"
 BATCHES_SHARE: Final = 0.12
-SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES)
+ANALYTICS: Final = "analytics"
+ANALYTICS_SHARE: Final = 0.05
+SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES, ANALYTICS)
 """Workloads only a whole SQL database can run."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -275,6 +277,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         return PATHS
     if sql and derive(seed, BATCHES).random() < BATCHES_SHARE:
         return BATCHES
+    if sql and derive(seed, ANALYTICS).random() < ANALYTICS_SHARE:
+        return ANALYTICS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 

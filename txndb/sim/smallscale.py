@@ -1,6 +1,6 @@
 """Limits so small that a short run reaches the code paths of large transactions: writes prepared in parts and bounded
 last, parts resolved out of turn for their readers, pages locked as spans, direct index backfills and range deletions.
-Advisory lock leases are short enough to expire."""
+Advisory lock leases are short enough to expire, and columnar copies are built in steps and often compacted."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from txndb.cluster.columnar import copies, copy
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
@@ -26,6 +27,11 @@ SMALL: Final = (
     Variant(backfill, "CHUNK_ROWS", 1),
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
+    Variant(copy, "STEP_VERSIONS", 2),
+    Variant(copy, "INSERT_BYTES", 1),
+    Variant(copy, "PENDING_VERSIONS_MIN", 4),
+    Variant(copy, "COMPACT_VERSIONS_MIN", 4),
+    Variant(copies, "HISTORY_US", 100_000),
     Variant(advisory, "LEASE_US", advisory.LEASE_US // 3),
     Variant(advisory, "JOINING_LEFT_US", advisory.JOINING_LEFT_US // 3),
     Variant(advisory, "RENEW_S", advisory.RENEW_S / 3),

@@ -93,6 +93,14 @@ class DuckConnection:
         except duckdb.Error as error:
             raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
 
+    def checkpoint(self) -> None:
+        """Compress new rows and free the space of deleted ones, unless a running query may still read those."""
+        try:
+            with self._cursor as cursor, suppress(duckdb.TransactionException):
+                cursor.execute("CHECKPOINT copies")
+        except duckdb.Error as error:
+            raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
+
     def query(self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int) -> Any:
         """Return the result as an Arrow table. An error's text is dropped, because it may show rows that are hidden."""
         try:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
+from txndb.workloads.analytics import Analytics
 from txndb.workloads.api import Workload as Workload
 from txndb.workloads.append import Append
 from txndb.workloads.bank import Bank
@@ -31,6 +32,7 @@ from txndb.workloads.skew import Skew
 from txndb.workloads.uniqueids import UniqueIds
 
 MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
+    "analytics": Analytics,
     "append": Append,
     "bank": Bank,
     "batches": Batches,

@@ -12,7 +12,7 @@ from typing import Final
 
 from tests.fuzz.differential.servers import Servers
 from tests.fuzz.differential.tree import NOTHING, Constant, Node, Statement, clause, listed, sql
-from tests.fuzz.differential.trial import Trial
+from tests.fuzz.differential.trial import Trial, on_columns
 
 TABLES: Final = ("r", "s", "t", "p")
 NUMBERS: Final = ("id", "a", "b", "c", "n")
@@ -263,6 +263,7 @@ class PlanTrial(Trial):
                 continue
             query = self.queries.query()
             self._check(query)
+            self._check(on_columns(query))
             for _ in range(2):
                 self._check(self._steered(query))
         self._check(Statement(sql("COMMIT")))

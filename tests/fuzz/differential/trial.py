@@ -68,6 +68,11 @@ class Difference(Exception):
         return Difference(script, verdict)
 
 
+def on_columns(query: Statement) -> Statement:
+    """Run all of a query on columnar copies that can run there."""
+    return replace(query, steering=(("txndb.columnar", "on"),))
+
+
 class Trial:
     """Draws the statements of a seed and runs them. `counts` counts the verdicts, and the reasons of exclusions."""
 
@@ -157,6 +162,7 @@ class Trial:
         self._check(query)
         self._check(replace(query, bind=True))
         self._check(self._steered(query))
+        self._check(on_columns(query))
         if self.rng.random() < 0.3:
             again = Queries(self.writer.tables, Random(shape), self.rng).query()
             self._check(replace(again, bind=self.rng.random() < 0.5))

@@ -52,7 +52,7 @@ class VersionConverter:
                         column, list(map(attrgetter(f"c{position}"), decoded))
                     )
                     self.summaries[position] = self.summaries[position].merged(summary, column.kind)
-                except (ValueError, TypeError, OverflowError):
+                except (ValueError, TypeError, ArithmeticError):
                     del self.summaries[position]
             if position not in self.summaries:
                 values, scales, _ = _converted(column, [None] * len(rows))

@@ -31,6 +31,7 @@ HISTORY_US: Final = 10_000_000
 """A copy keeps the versions of this long a past. That serves follower reads."""
 BEHIND_BYTES_MAX: Final = 4 * PENDING_BYTES
 ROOM_BYTES_MIN: Final = 4 * LOG_ROOM_BYTES_MIN
+STOP_GRACE_S: Final = 0.25
 _NO_ROOM: Final = "the disk has no room for columnar copies"
 
 
@@ -76,6 +77,7 @@ class NodeCopies:
         self._pinned: list[CopiedTable] = []
         """The tables with columnar = on."""
         self._begun = 0
+        self.is_stopping = False
 
     # --- what queries ask for
 
@@ -143,17 +145,34 @@ class NodeCopies:
             try:
                 await work(copy)
                 self._check_room(copy)
-            except ColumnarError as error:
+            except Exception as error:  # noqa: BLE001 - no failure of a copy may end the node
                 if not copy.is_dropped:
-                    self.on_failure(error.message)
+                    self.on_failure(error.message if isinstance(error, ColumnarError) else f"{error!r:.200}")
 
-        return self._node.spawn(run(), "columnar copy")
+        def on_done(task: asyncio.Task[None]) -> None:
+            copy.is_dropped |= task.cancelled()  # the node is stopping
+
+        task = self._node.spawn(run(), "columnar copy")
+        task.add_done_callback(on_done)
+        return task
 
     def on_failure(self, reason: str) -> None:
         """Drop all copies, because DuckDB refuses all work after some errors."""
         for interest in self._interests.values():
             self._drop(interest, reason)
         self._node.spawn(self.workers.stop(), "stopping DuckDB")
+
+    def stop_soon(self) -> None:
+        """Give running queries a moment, and then end them, because the node is stopping."""
+
+        async def stop() -> None:
+            await asyncio.sleep(STOP_GRACE_S)
+            for interest in self._interests.values():
+                self._drop(interest)
+            await self.workers.stop()
+
+        self.is_stopping = True
+        self._node.spawn(stop(), "stopping DuckDB")
 
     def _check_room(self, grown: Copy) -> None:
         """Drop the copies that were used least recently until the rest fit, or else the one that has grown."""
@@ -263,6 +282,4 @@ class NodeCopies:
 
 def _serves(copy: Copy, table: CopiedTable) -> bool:
     """Whether a copy has all columns of a table, which may have gained some since the copy was begun."""
-    return copy.table.columns == table.columns or all(
-        column in copy.table.columns for column in table.columns
-    )
+    return all(column in copy.table.columns for column in table.columns)

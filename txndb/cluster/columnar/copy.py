@@ -59,6 +59,8 @@ class Copy:
         """The size is that before compression."""
         self._name, self._engine, self._workers = f"copies.{name}", engine, workers
         self._built_to = self.start
+        self._last_read = b"", 0
+        """The key and the timestamp of the version before `_built_to`."""
         self._pending: list[Op] = []
         self._dead = 0
         self._lock = asyncio.Lock()
@@ -146,21 +148,18 @@ class Copy:
                 size += batches[-1].nbytes
             await self._write(f"INSERT INTO {self._name} FROM given", given=self._counted(batches))
             if self._built_to == self.end:
-                await self._checkpoint()
+                await self._workers.checkpoint()
                 self.is_built = True
 
     def _read_page(self) -> Any:
         """Read the next keys' versions above `lowest`, and the last one of each before that."""
-        keys, born, died, rows = [], [], [], []
-        prefix, iterate = len(self.start), self._engine.iterate
-        pairs, row, newer, passed, steps, size = iterate(self._built_to, self.end), b"", 0, 0, 0, 0
+        keys, born, died, rows = list[bytes](), [], [], []
+        prefix, iterate, (row, newer) = len(self.start), self._engine.iterate, self._last_read
+        pairs, passed, size = iterate(self._built_to, self.end), 0, 0
         self._built_to = self.end
         while (pair := next(pairs, None)) is not None:
             key, stored = pair
             if key[:-8] != row:
-                if steps >= STEP_VERSIONS or size >= STEP_BYTES:
-                    self._built_to = key[:-8]
-                    break
                 row, newer, passed = key[:-8], TIMESTAMP_MAX, 0
             elif newer <= self.lowest:
                 if (passed := passed + 1) == WALK_MAX:
@@ -171,7 +170,10 @@ class Copy:
             born.append(at)
             died.append(newer if stored else at)
             rows.append(stored and decode_value(stored))
-            newer, steps, size = at, steps + 1, size + len(stored)
+            newer, size = at, size + len(stored)
+            if len(keys) >= STEP_VERSIONS or size >= STEP_BYTES:
+                self._built_to, self._last_read = key + b"\0", (row, at)
+                break
         return self._converter.convert(keys, born, died, rows)
 
     def _counted(self, batches: list[Any]) -> Any:
@@ -238,8 +240,4 @@ class Copy:
         async with self._lock:
             self.lowest, self._dead = max(self.lowest, lowest), 0
             await self._delete("died <= $lowest AND died > born", {"lowest": self.lowest})
-            await self._checkpoint()
-
-    async def _checkpoint(self) -> None:
-        """Compress new rows, and free the space of deleted ones."""
-        await self._write("CHECKPOINT copies")
+            await self._workers.checkpoint()

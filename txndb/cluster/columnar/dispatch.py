@@ -83,6 +83,8 @@ class ClusterCopies(ColumnarCopies):
     def obstacle(self) -> str:
         if not is_installed():
             return "the extra txndb[columns] is not installed"
+        if self.copies.is_stopping:
+            return "the node is stopping"
         if self.node.version_in_use < Since.COLUMNAR_COPIES:
             return f"it needs cluster version {Since.COLUMNAR_COPIES}"
         return "" if self.node.limits.columnar_bytes else "the limit columnar_bytes is 0"
@@ -238,7 +240,7 @@ class RemoteRead:
         if not self.is_distributed:
             return tables[0]
         inputs = {fragment.name: table for fragment, table in zip(fragments, tables, strict=True)}
-        return await cluster.local.query(sql.text, sql.parameters, inputs, cluster.result_bytes_max)
+        return await cluster.local.query(self._demand, sql, inputs, cluster.result_bytes_max)
 
 
 def _has_succeeded(attempt: asyncio.Future[Any]) -> bool:

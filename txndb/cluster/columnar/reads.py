@@ -15,7 +15,7 @@ import msgspec
 from txndb.cluster.columnar.copies import NodeCopies
 from txndb.cluster.columnar.copy import Copy, Span
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError, ColumnarStoreError, TxndbError
+from txndb.errors import ColumnarError, ColumnarStoreError, ShutdownError, TxndbError
 from txndb.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.stale import readable_ts
@@ -104,17 +104,20 @@ class LocalReads:
             )
         if any(task.summaries.get(name, {}).keys() - own.keys() for name, own in current.summaries.items()):
             raise ColumnarError("a column has a value that a copy cannot hold")
-        result = await self.query(text, parameters, {}, bytes_max)
+        result = await self.query(task.demand, ColumnarSql(text, parameters), {}, bytes_max)
         current.check()
         return result
 
-    async def query(
-        self, text: str, parameters: Mapping[str, Any], inputs: Mapping[str, Any], bytes_max: int
-    ) -> Any:
+    async def query(self, demand: Demand, sql: ColumnarSql, inputs: Mapping[str, Any], bytes_max: int) -> Any:
+        """Run a query in DuckDB. It waits for a worker only as long as it would take on rows."""
+        patience_s = None if demand.waits else demand.row_cost_us / 1e6
         try:
-            return await self._copies.workers.query((text, parameters), inputs, bytes_max)
-        except ColumnarStoreError as error:
-            self._copies.on_failure(error.message)
+            return await self._copies.workers.query((sql.text, sql.parameters), inputs, bytes_max, patience_s)
+        except ColumnarError as error:
+            if self._copies.is_stopping:  # the statement must not begin again on rows
+                raise ShutdownError("canceling statement because the node is shutting down") from error
+            if isinstance(error, ColumnarStoreError):
+                self._copies.on_failure(error.message)
             raise
 
     async def _catch_up(self, spans: Iterable[Span], at: Timestamp) -> None:

@@ -54,11 +54,15 @@ class DuckWorkers:
                 for _ in range(QUERY_WORKERS):
                     self._idle.put_nowait(env.open_worker("txndb-queries"))
             if self._database is None:
-                self.arrow = await self._writer.run(partial(importlib.import_module, f"{__package__}.arrow"))
                 spill_bytes = min(limits.columnar_bytes, self._node.store.free_bytes // 2)
-                self._database = await self._writer.run(
-                    partial(env.open_duckdb, self._budget.node_bytes, spill_bytes)
-                )
+                self._database = await self._writer.run(partial(self._load, spill_bytes))
+
+    def _load(self, spill_bytes: int) -> DuckDatabase:
+        try:
+            self.arrow = importlib.import_module(f"{__package__}.arrow")
+            return self._node.env.open_duckdb(self._budget.node_bytes, spill_bytes)
+        except ImportError as error:
+            raise ColumnarError(f"the extra txndb[columns] cannot be loaded: {error}") from error
 
     async def stop(self) -> None:
         """Interrupt all calls, and delete the database. The next `start` makes an empty one."""
@@ -77,9 +81,21 @@ class DuckWorkers:
         assert self._writer is not None
         return await self._call(self._writer, connection, partial(connection.write, statements, inputs), None)
 
-    async def query(self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int) -> Any:
-        """Run a query. It counts as a statement that uses all of its memory, so that others spill sooner."""
-        worker, budget = await self._idle.get(), self._budget
+    async def checkpoint(self) -> None:
+        connection = self._connect()
+        assert self._writer is not None
+        await self._call(self._writer, connection, connection.checkpoint, None)
+
+    async def query(
+        self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int, patience_s: float | None
+    ) -> Any:
+        """Run a query, if a worker becomes free in time. The query counts as a statement that uses all of its memory,
+        so that others spill sooner."""
+        try:
+            async with asyncio.timeout(patience_s):
+                worker, budget = await self._idle.get(), self._budget
+        except TimeoutError:
+            raise ColumnarError("other queries keep DuckDB busy") from None
         budget.bytes += budget.statement_bytes
 
         def release() -> None:

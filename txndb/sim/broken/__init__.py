@@ -15,10 +15,22 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from txndb.sim.broken import batching, catalog, placement, raft, raftlog, ranges, sql, stores, txn, wires
+from txndb.sim.broken import (
+    batching,
+    catalog,
+    columnar,
+    placement,
+    raft,
+    raftlog,
+    ranges,
+    sql,
+    stores,
+    txn,
+    wires,
+)
 from txndb.sim.broken.variants import Variant
 
-_PARTS: Final = (raft, raftlog, stores, ranges, txn, catalog, sql, batching, wires, placement)
+_PARTS: Final = (raft, raftlog, stores, ranges, txn, catalog, sql, batching, columnar, wires, placement)
 BROKEN: Final[dict[str, list[Variant]]] = {}
 """For each rule, the replacements that switch it off."""
 

@@ -260,10 +260,10 @@ class WatchedReplica(Replica):
         self._promises.parallel.on_request(sender, request)
         response = super().handle(request, handle)
         self._on_response(response)
-        if holder is not None and isinstance(response, api.Values | api.Rows | api.Ok):
-            if isinstance(request, api.SnapshotGet | api.SnapshotScan | api.Validate):
+        if holder is not None and isinstance(response, api.Values | api.Rows | api.Ok | api.AppliedIndex):
+            if isinstance(request, api.SnapshotGet | api.SnapshotScan | api.Validate | api.ReadIndex):
                 self._promises.on_read(self._name, holder, request.at)
-            if isinstance(response, api.Values | api.Rows) or isinstance(request, api.Validate):
+            if not isinstance(response, api.Ok) or isinstance(request, api.Validate):
                 self._promises.on_answer(self._name, holder)
         self._locked.has_come()
         return response

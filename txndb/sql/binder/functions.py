@@ -51,6 +51,7 @@ from txndb.sql.types.core import (
     type_by_oid,
 )
 from txndb.sql.types.nested import multiranges
+from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import compares, group_key
 
 INT4_MAX: Final = 2**31 - 1
@@ -69,7 +70,8 @@ def literal(node: ast.Literal) -> Expr:
             assert isinstance(value, int)
             return Const(INT4 if -INT4_MAX - 1 <= value <= INT4_MAX else INT8, value)
         case "numeric":
-            return Const(NUMERIC, value)
+            assert isinstance(value, Decimal)
+            return Const(NUMERIC, decimals.normalize(value))
         case "boolean":
             return Const(BOOL, value)
         case "string":
@@ -89,7 +91,7 @@ def negative_literal(node: ast.Literal) -> Expr | None:
         assert isinstance(node.value, Decimal)
         if node.value == 2**63:
             return Const(INT8, -(2**63))
-        return Const(NUMERIC, -node.value)
+        return Const(NUMERIC, decimals.normalize(node.value.copy_negate()))
     return None
 
 

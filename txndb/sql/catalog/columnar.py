@@ -20,7 +20,7 @@ _GROUPS: Final = {
     "BIGINT": (t.INT2, t.INT4, t.INT8, t.DATE, t.TIME, t.TIMESTAMP, t.TIMESTAMPTZ),
     "HUGEINT": (t.NUMERIC,),
     "DOUBLE": (t.FLOAT4, t.FLOAT8),
-    "VARCHAR": (t.TEXT, t.VARCHAR, t.BPCHAR),
+    "VARCHAR": (t.TEXT, t.VARCHAR, t.BPCHAR, t.NAME),
     "BLOB": (t.BYTEA, t.UUID),
 }
 _DUCKDB_TYPES: Final = {one.oid: name for name, group in _GROUPS.items() for one in group}

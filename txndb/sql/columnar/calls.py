@@ -16,7 +16,7 @@ from txndb.sql.types.zones import Zone
 
 INTEGERS: Final = frozenset((t.INT2.oid, t.INT4.oid, t.INT8.oid))
 _FLOATS: Final = frozenset((t.FLOAT4.oid, t.FLOAT8.oid))
-_TEXTS: Final = frozenset((t.TEXT.oid, t.VARCHAR.oid))
+_TEXTS: Final = frozenset((t.TEXT.oid, t.VARCHAR.oid, t.NAME.oid))
 _MOMENTS: Final = frozenset((t.DATE.oid, t.TIMESTAMP.oid, t.TIMESTAMPTZ.oid))
 MOMENT_US_MAX: Final = 1900 * 365 * DAY_US
 """Calendar arithmetic is translated for finite values this close to the year 2000."""
@@ -133,7 +133,7 @@ def cast(given: Arguments, call: Call) -> Value:
         return value._replace(type=target)
     if is_exact and target.oid == t.NUMERIC.oid:
         return _to_numeric(value, call)
-    if target.typmod >= 0:
+    if target.typmod >= 0 or target.oid == t.NAME.oid:
         refuse(call)
     if is_exact and target.oid in INTEGERS:
         return v.as_integer(v.rounded(value, 0), target)
@@ -286,6 +286,12 @@ def _of_texts(template: str) -> Callable[[Arguments, Call], Value]:
     return translate
 
 
+def _membership_key(given: Arguments, call: Call) -> Value:
+    """Translate the binder's wrapper around the operands of IN, whose other side may run on rows."""
+    value = given.value(call.args[0])
+    return value._replace(sql=value.key) if value.type.kind == "str" else value
+
+
 CALLS: Final[dict[str, Callable[[Arguments, Call], Value]]] = {
     **dict.fromkeys(("=", "<>", "<", "<=", ">", ">="), _comparison),
     **dict.fromkeys(("+", "-", "*", "/", "%"), _arithmetic),
@@ -301,6 +307,6 @@ CALLS: Final[dict[str, Callable[[Arguments, Call], Value]]] = {
     **{name: _of_texts(f"{name}({_ascii('{0}')})") for name in ("lower", "upper")},
     "btrim": _of_texts("trim({0}, ' ')"),
     "||": _of_texts("({0} || {1})"),
-    # The binder wraps the operands of IN, and subqueries that may fail, in these two.
-    **dict.fromkeys(("key", "reached"), lambda given, call: given.value(call.args[0])),
+    "key": _membership_key,
+    "reached": lambda given, call: given.value(call.args[0]),  # it reads a subquery that may have failed
 }

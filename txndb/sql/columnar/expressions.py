@@ -29,6 +29,12 @@ def is_constant(expr: ex.Expr) -> bool:
     )
 
 
+def _duckdb_type(type_: SqlType) -> str:
+    if (stored := duckdb_type(type_)) is None:
+        raise ColumnarError(f"the type {type_} is not supported")
+    return stored
+
+
 class Parameters:
     """The constants of one translation. `known` has their values by the identities of their expressions. The planner
     has none, and learns here which it must provide."""
@@ -48,9 +54,7 @@ class Parameters:
 
     def add(self, value: Any, type_: SqlType) -> Value:
         yield_point(5)
-        stored, bound, scale = duckdb_type(type_), 0, 0
-        if stored is None:
-            raise ColumnarError(f"the type {type_} is not supported")
+        stored, bound, scale = _duckdb_type(type_), 0, 0
         if value is None:
             return Value(f"CAST(NULL AS {'BIGINT' if stored == 'HUGEINT' else stored})", type_)
         if type_.kind == "decimal":
@@ -88,6 +92,7 @@ class Expressions:
         if is_constant(expr):
             return self.parameter(self.constant(expr), expr.type)
         value = self._computed(expr)
+        _duckdb_type(expr.type)
         if len(value.sql) + len(value.display_scale) > v.TEXT_CHARACTERS_MAX:
             raise ColumnarError("an expression is too large")
         return value._replace(type=expr.type)

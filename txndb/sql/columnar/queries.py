@@ -27,7 +27,7 @@ from txndb.sql.catalog.columnar import (
 )
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
 from txndb.sql.columnar import values as v
-from txndb.sql.columnar.aggregates import Accumulate, aggregate, count_of, sort_item, window
+from txndb.sql.columnar.aggregates import ROWS_MAX, Accumulate, aggregate, count_of, sort_item, window
 from txndb.sql.columnar.expressions import Expressions, Parameters
 from txndb.sql.columnar.values import Value
 from txndb.sql.plan import logical as lo
@@ -35,7 +35,7 @@ from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, columns_of, walk
 from txndb.sql.types.zones import UTC, Zone
 
 _PARAMETER: Final = re.compile(r"\$(p\d+)")
-_DECORRELATED: Final = (lo.Scan, lo.Filter, lo.Barrier, lo.Project, lo.Aggregation, lo.Apply)
+_DECORRELATED: Final = (lo.Scan, lo.Filter, lo.Project, lo.Aggregation, lo.Apply)
 """The operators that may read an outer row, besides inner joins. Others are not left to DuckDB's decorrelation."""
 
 
@@ -105,6 +105,8 @@ class Translator:
             rows = self._local(node)
         except RecursionError:
             raise ColumnarError("the statement is nested too deeply") from None
+        if any(column.id in self._sets for column in node.columns):
+            raise ColumnarError("the test of an IN subquery runs on rows")
         columns = [column for column in node.columns if column.id in rows.values]
         outputs = [_output(rows.values[column.id]) for column in columns] or ["true"]
         ctes = ", ".join(f"{name} AS MATERIALIZED {one.source}" for name, one in self._ctes.values())
@@ -240,6 +242,11 @@ class Translator:
     def _filter(self, node: lo.Filter) -> Relation:
         rows = self._input(node)
         return rows._replace(conditions=(*rows.conditions, *self._over(rows).conditions(node.conditions)))
+
+    def _barrier(self, node: lo.Barrier) -> Relation:
+        """DuckDB moves no condition below a LIMIT. Otherwise its failure on a hidden row would show in EXPLAIN."""
+        rows = self._relation(node.input)
+        return self._closed(rows, f"{rows.order_by} LIMIT {ROWS_MAX}")
 
     def _project(self, node: lo.Project) -> Relation:
         rows = self._input(node)
@@ -459,7 +466,7 @@ def _output(value: Value) -> str:
 _OPERATORS: Final[dict[type, Callable[[Translator, Any], Relation]]] = {
     lo.Scan: Translator._scan,
     lo.Filter: Translator._filter,
-    lo.Barrier: lambda self, node: self._relation(node.input),  # no error of DuckDB reaches the client
+    lo.Barrier: Translator._barrier,
     lo.Project: Translator._project,
     lo.Sort: Translator._sort,
     lo.Limit: Translator._limit,

@@ -134,7 +134,9 @@ def as_integer(value: Value, type_: SqlType) -> Value:
     limit = 1 << 8 * type_.length - 1
     if value.bound < limit:
         return Value(value.sql, type_, value.bound)
-    return Value(f"CAST({value.sql} AS INT{8 * type_.length})", type_, limit)
+    # A cast would not do, because DuckDB removes it from a comparison.
+    sql = f"(CASE WHEN {value.sql} NOT BETWEEN {-limit} AND {limit - 1} THEN {FAILS} ELSE {value.sql} END)"
+    return Value(sql, type_, limit)
 
 
 def add(symbol: str, a: Value, b: Value) -> Value:

@@ -31,6 +31,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import number
 from txndb.sql.parse.tokens import CONTINUATION_RE, check_length
+from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 
 
 class Lifted(NamedTuple):
@@ -258,7 +259,7 @@ def _number(text: str) -> tuple[str, int | Decimal]:
     if value.adjusted() > 1000 or len(text) > 1000:
         return "", 0
     if not text.isdigit():
-        return "numeric", value
+        return ("numeric", normalize_numeric(value)) if value.adjusted() > -1000 else ("", 0)
     constant = number(value, 0).value
     if constant in (2**31, 2**63):
         return "", 0  # after a minus sign these are of the smaller type

@@ -1,0 +1,107 @@
+"""What columnar copies cost the transactions beside them, and how soon a report ends on demand. It uses one node."""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from statistics import quantiles
+
+import psycopg
+from transactions import WORKLOADS, execute, load, processor_ms, run, settle
+
+from txndb.tools.localcluster import LocalCluster, LocalNode
+
+REPORT = "SELECT aid % 1000, sum(abalance), avg(abalance), count(*) FROM pgbench_accounts GROUP BY 1"
+ENDLESS = "SELECT sum((a.aid::bigint * b.aid) % 7) FROM pgbench_accounts a, pgbench_accounts b"
+SECONDS = 10
+TURNS = 8
+TURN_S = 4
+
+
+def connect(node: LocalNode) -> psycopg.Connection[tuple[object, ...]]:
+    return psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on")
+
+
+def beside_reports(node: LocalNode) -> None:
+    """Print the latency of point statements while a report runs in a loop."""
+    over, reports = threading.Event(), []
+
+    def report() -> None:
+        with connect(node) as connection:
+            while not over.is_set():
+                reports.append(connection.execute(REPORT).rowcount)
+
+    thread = threading.Thread(target=report)
+    thread.start()
+    texts = {
+        "select": "SELECT abalance FROM pgbench_accounts WHERE aid = %s",
+        "update": "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = %s",
+    }
+    times: dict[str, list[float]] = {name: [] for name in texts}
+    with psycopg.connect(node.url, autocommit=True) as connection:
+        end_s, key = time.monotonic() + SECONDS, 1
+        while time.monotonic() < end_s:
+            for name, text in texts.items():
+                began_s, key = time.monotonic(), key * 7919 % 199_999 + 1
+                connection.execute(text, [key])
+                times[name].append(time.monotonic() - began_s)
+    over.set()
+    thread.join()
+    for name, spent in times.items():
+        p99_ms = quantiles(spent, n=100)[-1] * 1000
+        print(
+            f"point {name} beside {len(reports) / SECONDS:.0f} reports a second: p99 {p99_ms:.1f} ms (goal 20)"
+        )
+
+
+def cost_to_writes(node: LocalNode, plain: LocalNode) -> None:
+    """Print the processor time of an update with a copy, as a multiple of that on a node without one."""
+    spent, counts = [processor_ms([one.info.pid]) for one in (node, plain)], [0, 0]
+    for turn in range(2 * TURNS):
+        counts[turn % 2] += run(WORKLOADS["update"], [(node, plain)[turn % 2].url], 18, TURN_S).count
+    with connect(node) as connection:
+        connection.execute("SELECT count(*) FROM pgbench_accounts")  # this folds in the last changes
+    ours, theirs = (
+        (processor_ms([one.info.pid]) - before) / count
+        for one, before, count in zip((node, plain), spent, counts, strict=True)
+    )
+    print(f"an update with a copy: {ours * 1000:.0f} µs, {ours / theirs:.2f} times that without (goal 1.1)")
+
+
+def time_to_end(
+    node: LocalNode, name: str, end: Callable[[psycopg.Connection[tuple[object, ...]]], object]
+) -> None:
+    """Print how long a running report takes to fail after `end` has been called."""
+    with connect(node) as connection:
+        timer = threading.Timer(1.0, end, [connection])
+        began_s = time.monotonic()
+        timer.start()
+        with suppress(psycopg.OperationalError):
+            connection.execute(ENDLESS)
+        print(f"{name} ends a report in {(time.monotonic() - began_s - 1) * 1000:.0f} ms (goal 500)")
+        timer.join()
+
+
+def main() -> None:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        LocalCluster(Path(directory, "columns"), 1) as copied,
+        LocalCluster(Path(directory, "rows"), 1) as plain,
+    ):
+        node, other = copied.nodes[0], plain.nodes[0]
+        for one, option in ((node, "on"), (other, "off")):
+            load(one.url, [WORKLOADS["update"]])
+            execute(one.url, f"ALTER TABLE pgbench_accounts SET (columnar = {option})", "ANALYZE")
+        settle([node.info.pid, other.info.pid], quiet_s=2)
+        cost_to_writes(node, other)
+        beside_reports(node)
+        time_to_end(node, "a cancel", lambda connection: connection.cancel())
+        time_to_end(node, "SIGTERM", lambda _: node.stop())
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,252 @@
+"""Which statements read copies, on which nodes, and what happens when those cannot answer (rules V3 to V6)."""
+
+import asyncio
+
+import pytest
+
+from tests.cluster.columnar.helpers import ROWS, forced, on_columns, outcome, with_table
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.cluster.columnar import dispatch
+from txndb.cluster.columnar.reads import LocalReads
+from txndb.errors import ColumnarError, SqlError
+from txndb.storage.duck import DuckConnection
+
+TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
+LOCKS = "the transaction takes locks, or has written to one of the tables"
+
+
+def test_every_replica_answers_with_the_latest_commit():
+    world = with_table()
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (10)")
+    readers = {node: forced(world, node) for node in (1, 2, 3)}
+    for node, reader in [*readers.items()] * 2:
+        world.at(node % 3 + 1, "UPDATE t SET v = v + 1 WHERE k IN (1, 20)")
+        on_columns(world, reader)
+        assert outcome(world, reader, ROWS) == [node]
+
+
+def test_only_snapshots_read_copies():
+    world = with_table(started=1)
+    world.at(1, "CREATE TABLE other (k int)")
+    connection = forced(world)
+    world.execute(connection, "BEGIN")
+    assert outcome(world, connection, TOTAL) == "the statement takes locks"
+    world.execute(
+        connection, "COMMIT", "BEGIN ISOLATION LEVEL READ COMMITTED", "INSERT INTO other VALUES (1)"
+    )
+    assert outcome(world, connection, TOTAL) == [1]
+    world.execute(connection, "DELETE FROM t WHERE k > 1")
+    assert outcome(world, connection, TOTAL) == LOCKS
+    assert world.execute(connection, ROWS) == [(1, 1)]
+    before = world.execute(connection, "ROLLBACK", "BEGIN READ ONLY", ROWS)
+    world.at(1, "UPDATE t SET v = 0")
+    assert (outcome(world, connection, ROWS), world.execute(connection, ROWS)) == ([1], before)
+
+
+QUERIES = (
+    "WITH w AS MATERIALIZED (SELECT v % 3 AS g, sum(n) AS s FROM t GROUP BY 1) "
+    "SELECT g, s FROM w WHERE s = (SELECT max(s) FROM w)",
+    "SELECT v % 2, v % 3, sum(n) FROM t GROUP BY ROLLUP (1, 2) ORDER BY 1, 2",
+    "SELECT DISTINCT ON (v % 3) k, n FROM t ORDER BY v % 3, n DESC",
+    "SELECT array_agg(k) FROM (SELECT k FROM t ORDER BY n DESC LIMIT 5) s",
+    "SELECT k, row_number() OVER () FROM (SELECT k FROM t ORDER BY -k) s",
+    "SELECT stddev(t.n), string_agg(k::text, ',' ORDER BY k) FROM t JOIN p USING (k)",
+    "SELECT p.k % 2, sum(p.n), min(t.n) FROM p LEFT JOIN t ON t.k = p.k + 15 WHERE p.k <> 3 GROUP BY 1 ORDER BY 1",
+    "SELECT tableoid::int8, count(*) FROM p JOIN (SELECT max(k) AS m FROM t) s ON k < m GROUP BY 1 ORDER BY 1",
+    "SELECT twice(k) FROM t WHERE n > (SELECT avg(n) FROM p WHERE p.k <= t.k) ORDER BY k",
+    "SELECT count(DISTINCT v % 4), sum(n) / sum(v) FROM t WHERE NOT EXISTS (SELECT FROM p WHERE p.k = t.k * 3)",
+    "SELECT k, md5(n::text), v IN (SELECT k * 2 FROM p) FROM t ORDER BY k",
+    "SELECT k FROM t WHERE n::text ~ '5$' OR v IN (SELECT k * 2 FROM p) ORDER BY k",
+    "SELECT k, md5(c), md5(c) > '' AND 'a'::char(3) IN (SELECT c FROM t) FROM t ORDER BY k",
+    "SELECT count(DISTINCT s::citext), count(*) FILTER (WHERE s::citext = 'a') FROM t",
+)
+
+
+def _for_queries(world):
+    world.at(
+        1,
+        "CREATE EXTENSION citext",
+        "ALTER TABLE t ADD n numeric, ADD c char(3) DEFAULT 'a', ADD s text",
+        "UPDATE t SET n = round(k / 7.0, k % 4) + k, s = (ARRAY['a', 'A'])[k % 2 + 1]",
+        "CREATE TABLE p (k int PRIMARY KEY, n numeric) PARTITION BY RANGE (k)",
+        "CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO (10)",
+        "CREATE TABLE p2 PARTITION OF p DEFAULT",
+        "INSERT INTO p SELECT k, n / 4 FROM t",
+        "CREATE FUNCTION twice(int) RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN 2 * $1; END'",
+    )
+
+
+def test_whole_queries_and_parts_of_them():
+    world = with_table(started=1)
+    _for_queries(world)
+    connection = forced(world)
+    for query in QUERIES:
+        assert on_columns(world, connection, query), query
+
+
+def test_errors_are_those_of_rows():
+    world = with_table(started=1)
+    connection = forced(world)
+    for expression, state in (("v / (k - 5)", "22012"), ("v * 2147483647", "22003"), ("v + 1 / 0", "22012")):
+        with pytest.raises(SqlError) as raised:
+            world.execute(connection, f"SELECT max({expression}) FROM t")
+        assert raised.value.code == state
+    with pytest.raises(SqlError, match="out of range"):
+        world.execute(connection, "SELECT count(*) FROM t WHERE v + 2147483647 > 0")
+    query = "SELECT sum(v * 1e30 * 1e30) FROM t"
+    assert world.execute(connection, query) == [(210 * 10**60,)]
+    assert outcome(world, connection, query) == "DuckDB has stopped with OutOfRangeException"
+
+
+def test_policies_apply_and_no_text_of_a_user_enters_the_query(monkeypatch):
+    world, texts, query = with_table(started=1), [], DuckConnection.query
+    monkeypatch.setattr(DuckConnection, "query", lambda *args: texts.append(args[1][0]) or query(*args))
+    world.at(
+        1,
+        'CREATE TABLE "odd""name" ("odd column" text, owner text)',
+        "INSERT INTO \"odd\"\"name\" VALUES ('odd''); --', 'ann'), ('odd''); --', 'bob')",
+        'ALTER TABLE "odd""name" ENABLE ROW LEVEL SECURITY',
+        'CREATE POLICY own ON "odd""name" USING (owner = current_user)',
+        "CREATE ROLE ann",
+        'GRANT SELECT ON "odd""name" TO ann',
+    )
+    connection = forced(world)
+    world.execute(connection, "SET ROLE ann")
+    text = 'SELECT owner AS odd FROM "odd""name" odd WHERE "odd column" LIKE \'odd\'\'%\' ORDER BY 1'
+    assert (world.execute(connection, text), outcome(world, connection, text)) == ([("ann",)], [1])
+    assert [one for one in texts if "odd" in one or "ann" in one] == []
+
+
+def test_no_condition_sees_the_rows_that_a_policy_hides():
+    world = with_table(started=1)
+    world.at(
+        1,
+        "CREATE TABLE allowed AS SELECT 1 AS k",
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY own ON t USING (EXISTS (SELECT FROM allowed WHERE allowed.k = t.k))",
+        "CREATE ROLE ann",
+        "GRANT SELECT ON t, allowed TO ann",
+    )
+    connection = forced(world)
+    world.execute(connection, "SET ROLE ann")
+    assert outcome(world, connection, "SELECT count(*) FROM t WHERE 1 / (v - 7) > 0") == [1]
+
+
+def test_a_query_does_not_wait_for_busy_workers_longer_than_rows_would_take(monkeypatch):
+    world = with_table(rows=8000, started=1)
+    world.at(1, "ALTER TABLE t SET (columnar = on)", "ANALYZE t")
+    world.execute(forced(world), TOTAL)
+    connection, idle = world.connect(1), world.node(1).sql.columnar.copies.workers._idle
+    assert outcome(world, connection, TOTAL) == [1]
+    while not idle.empty():
+        idle.get_nowait()
+    assert outcome(world, connection, TOTAL) == "other queries keep DuckDB busy"
+
+
+def test_explain_names_what_is_missing(monkeypatch):
+    world = with_table(started=1, binary_version=8)
+    assert outcome(world, forced(world), TOTAL) == "it needs cluster version 9"
+    monkeypatch.setattr(dispatch, "is_installed", lambda: False)
+    connection = forced(world)
+    assert ("  Columnar Not Used: the extra txndb[columns] is not installed",) in world.execute(
+        connection, f"EXPLAIN {TOTAL}"
+    )
+    assert len(world.execute(connection, TOTAL)) == 2
+
+
+def _place(world, *placement):
+    """Move the ranges of the table to these nodes, and return their leaseholders."""
+    for one, nodes in zip(world.ranges(), placement, strict=True):
+        for node in world.running():
+            node.placement.replicate_queue.pinned[one.range_id] = nodes
+    world.until(
+        lambda: [row[4] for row in world.sql("SHOW RANGES FROM TABLE t")] == list(map(_array, placement))
+    )
+    world.wait(1.0)
+    return [row[3] for row in world.sql("SHOW RANGES FROM TABLE t")]
+
+
+def _array(nodes):
+    return "{" + ",".join(map(str, nodes)) + "}"
+
+
+def _five_nodes():
+    world = PlaceWorld(5, 3, rebalance=False, node_dead_after=300_000_000)
+    world.sql("ALTER TABLE t ADD w int", "UPDATE t SET w = k")
+    return world
+
+
+SPREAD = (1, 2, 3), (3, 4, 5), (1, 4, 5)
+GROUPS = "SELECT w % 3, sum(w), avg(w), count(*), min(v) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
+
+
+def test_a_node_with_all_ranges_runs_the_whole_query_also_after_replicas_have_moved():
+    world = _five_nodes()
+    _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
+    connections = {node: forced(world, node) for node in (3, 5)}
+    on_columns(world, connections[3], GROUPS)
+    leaseholders = _place(world, (1, 2, 3), (1, 2, 4), (1, 2, 4))
+    world.sql("DELETE FROM t WHERE k % 10 = 0")
+    on_columns(world, connections[5], GROUPS)
+    assert outcome(world, connections[5], GROUPS) == [min((1, 2), key=leaseholders.count)]
+    _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
+    on_columns(world, connections[3], GROUPS)
+    assert outcome(world, connections[3], GROUPS) == [3]
+
+
+@pytest.fixture
+def fragments(monkeypatch):
+    """Lists the node, the spans and the number of result rows of each fragment that has run."""
+    found, run = [], LocalReads.run
+
+    async def noted(self, current, *rest):
+        result = await run(self, current, *rest)
+        found.append((self._node.node, current.task.spans, result.num_rows))
+        return result
+
+    monkeypatch.setattr(LocalReads, "run", noted)
+    return found
+
+
+def test_followers_compute_partial_aggregates(fragments):
+    world = _five_nodes()
+    leaseholders = _place(world, *SPREAD)
+    connection = forced(world, 2)
+    on_columns(world, connection, GROUPS)
+    del fragments[:]
+    world.execute(connection, GROUPS)
+    computed = sorted((span, node) for node, spans, _ in fragments for span in spans)
+    assert all(node != leaseholder for (_, node), leaseholder in zip(computed, leaseholders, strict=True))
+    assert {rows for _, _, rows in fragments} == {3}
+    world.sql("ALTER TABLE t ADD n numeric", "UPDATE t SET n = round(k / 7.0, k / 30)")
+    for query in (
+        "SELECT sum(n), max(n), avg(n), count(DISTINCT w % 7) FROM t",
+        "SELECT DISTINCT round(n) FROM t WHERE k > 90 OR k < 5 ORDER BY 1",
+        "SELECT a.k, b.n FROM t a JOIN t b ON a.k = 99 - b.k WHERE a.n > (SELECT avg(n) FROM t) ORDER BY 1",
+        "SELECT count(*), sum(n) FROM t WHERE w < 0",
+    ):
+        on_columns(world, connection, query)
+
+
+@pytest.mark.parametrize("fault", ["fails", "is slow"])
+def test_only_the_part_of_a_replica_that_fails_or_is_slow_is_computed_again(fault, fragments, monkeypatch):
+    world = _five_nodes()
+    _place(world, *SPREAD)
+    connection = forced(world, 2)
+    expected = on_columns(world, connection, GROUPS)
+    victim, run = fragments[-1][0], LocalReads.run
+
+    async def faulty(self, *rest):
+        if self._node.node == victim:
+            if fault == "fails":
+                raise ColumnarError("broken")
+            await asyncio.sleep(5.0)
+        return await run(self, *rest)
+
+    monkeypatch.setattr(LocalReads, "run", faulty)
+    del fragments[:]
+    began_us = world.loop.now_us
+    assert world.execute(connection, GROUPS) == expected
+    assert world.loop.now_us - began_us < 2_000_000
+    assert len([span for _, spans, _ in fragments for span in spans]) == len(SPREAD)
+    assert victim not in outcome(world, connection, GROUPS)

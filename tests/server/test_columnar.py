@@ -1,0 +1,74 @@
+"""A real node ends a long columnar query on demand, answers other statements meanwhile, and leaves no files."""
+
+import threading
+import time
+
+import psycopg
+import pytest
+
+from txndb.limits import DRAIN_S
+from txndb.tools.localcluster import LocalCluster
+
+pytestmark = pytest.mark.process
+ENDLESS = "SELECT sum((a.k * b.k + c.k) % 7) FROM t a, t b, t c"
+SOON_S = 5.0
+"""The query would run for hours. `bench/analytics.py` measures how soon it ends."""
+
+
+def start_endless(node, errors):
+    connection = psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on")
+    connection.execute("SET statement_timeout = 300")
+    with pytest.raises(psycopg.errors.QueryCanceled):
+        connection.execute(ENDLESS)
+    connection.execute("RESET statement_timeout")
+
+    def run():
+        with connection, pytest.raises(psycopg.OperationalError) as raised:
+            connection.execute(ENDLESS)
+        errors.append(raised.value.sqlstate)
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    with psycopg.connect(node.url, autocommit=True) as other:
+        active = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT sum%'"
+        while other.execute(active).fetchone() != (1,):
+            assert thread.is_alive()
+        assert other.execute("UPDATE t SET v = 1 WHERE k = 1").rowcount == 1
+    return connection, thread
+
+
+def test_cancel_timeout_and_stop_end_a_query(tmp_path):
+    with LocalCluster(tmp_path, 1) as cluster:
+        node, errors = cluster.nodes[0], []
+        with psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on") as connection:
+            connection.execute("CREATE TABLE t AS SELECT generate_series(1, 10000) AS k, 0 AS v")
+            assert connection.execute("SELECT sum(k) FROM t").fetchone() == (50005000,)
+        (directory,) = tmp_path.glob("**/columnar")
+        assert directory.stat().st_mode & 0o077 == 0
+        for _ in range(2):  # an interrupted query must free its worker
+            connection, thread = start_endless(node, errors)
+            connection.cancel()
+            thread.join(SOON_S)
+        assert errors == ["57014"] * 2
+        _, thread = start_endless(node, errors)
+        began = time.monotonic()
+        assert node.stop() == 0
+        thread.join()
+        assert time.monotonic() - began < DRAIN_S
+        assert errors[2:] == ["57P01"]
+        assert not directory.exists()
+
+
+def test_copies_are_built_again_after_a_kill(tmp_path):
+    with LocalCluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[0]
+        with psycopg.connect(node.url, autocommit=True) as connection:
+            connection.execute("CREATE TABLE t AS SELECT generate_series(1, 100) AS k")
+        for total in (5050, 5150):
+            assert list(tmp_path.glob("**/columnar")) == []
+            with psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on") as connection:
+                assert connection.execute("SELECT sum(k) FROM t").fetchone() == (total,)
+                connection.execute("UPDATE t SET k = k + 1")
+            assert len(list(tmp_path.glob("**/columnar/*"))) == 1
+            node.kill()
+            cluster.restart(node)

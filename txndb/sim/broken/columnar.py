@@ -1,0 +1,40 @@
+"""Columnar copies without one of their rules."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.cluster.columnar.copy import Copy
+from txndb.cluster.columnar.reads import LocalReads
+from txndb.ids import RangeId
+from txndb.ranges import api
+from txndb.ranges.leaseholder import Handle, Leaseholder
+from txndb.sim.broken.variants import Variant
+from txndb.storage.engine import Op
+
+_record = Copy.record
+_applied = LocalReads._applied
+
+
+def _record_once_built(self: Copy, op: Op) -> None:
+    """V2: what is written during the build is not recorded."""
+    if self.is_built:
+        _record(self, op)
+
+
+def _read_index_at_once(self: Leaseholder, request: api.ReadIndex, handle: Handle) -> api.Response:
+    """V3: the leaseholder names its applied index without waiting for transactions that are committing."""
+    moved = self._moved_span(request.start, request.end)
+    return moved or api.AppliedIndex(self.state.range_id, self.state.applied_index)
+
+
+def _any_index(self: LocalReads, range_id: RangeId, index: int) -> object:
+    """V3: a follower does not wait until it has applied the read index."""
+    return _applied(self, range_id, 0)
+
+
+VARIANTS: Final[dict[str, list[Variant]]] = {
+    "V2": [Variant(Copy, "record", _record_once_built)],
+    "V3": [Variant(Leaseholder, "_on_read_index", _read_index_at_once)],
+    "V3-applied": [Variant(LocalReads, "_applied", _any_index)],
+}

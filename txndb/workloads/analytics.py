@@ -1,0 +1,31 @@
+"""Analytics: the bank, whose accounts are read through columnar copies. The copies are built under the transfers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.workloads.api import READ_COMMITTED, SqlClient
+from txndb.workloads.bank import Bank, Row
+
+_REPORTS: Final = (
+    "SELECT id, balance, version FROM accounts ORDER BY id",
+    "SELECT id, sum(balance)::bigint, max(version) FROM accounts GROUP BY id ORDER BY id",
+    "SELECT a.id, a.balance, b.version FROM accounts a JOIN accounts b ON a.id = b.id ORDER BY a.id",
+    "SELECT id, balance, version FROM accounts WHERE id % 2 = 0 "
+    "UNION ALL SELECT id, balance, version FROM accounts WHERE id % 2 = 1 ORDER BY 1",
+)
+"""Each lists all accounts. A row that is missing or counted twice changes the list."""
+
+
+class Analytics(Bank):
+    """The workload."""
+
+    async def _read(self, client: SqlClient, style: int) -> None:
+        report = client.rng.choice(_REPORTS)
+
+        async def on_columns() -> list[Row]:
+            await client.statement("SET LOCAL txndb.columnar = on")
+            return (await client.statement(report)).rows
+
+        begin = READ_COMMITTED if style == 2 else "BEGIN READ ONLY"
+        await client.operation("read", None, None, lambda: client.transaction(on_columns, begin))
