@@ -250,3 +250,19 @@ def test_only_the_part_of_a_replica_that_fails_or_is_slow_is_computed_again(faul
     assert world.loop.now_us - began_us < 2_000_000
     assert len([span for _, spans, _ in fragments for span in spans]) == len(SPREAD)
     assert victim not in outcome(world, connection, GROUPS)
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"])
+def test_local_times_around_the_transitions_of_a_zone(zone):
+    world = with_table(started=1)
+    world.at(
+        1,
+        "CREATE TABLE s AS SELECT g AS at, g AT TIME ZONE 'UTC' AS local FROM "
+        "unnest('{2018-02-17, 2018-03-24, 2018-03-31, 2018-10-06, 2018-10-27, 2018-11-03}'::timestamptz[]) d, "
+        "generate_series(d, d + '30 hours', '30 minutes') g",
+    )
+    query = "SELECT at::timestamp, local::timestamptz, date_trunc('hour', at), date_trunc('day', at) FROM s ORDER BY at"
+    connection = forced(world)
+    rows = world.execute(connection, f"SET timezone = '{zone}'", query)
+    assert outcome(world, connection, query) == [1]
+    assert world.execute(connection, "SET txndb.columnar = off", query) == rows

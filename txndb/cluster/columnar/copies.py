@@ -229,7 +229,8 @@ class NodeCopies:
         now_us = self._node.env.time.monotonic_us()
         self._follow_catalog()
         for table in self._pinned:
-            self.request(table, at_once=True)
+            known = self._interests.get(table.name)  # a query may have brought a newer definition
+            self.request(known.table if known and known.copy else table, at_once=True)
         for name, interest in list(self._interests.items()):
             copy = interest.copy
             if now_us - interest.asked_us > UNUSED_US:

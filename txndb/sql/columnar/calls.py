@@ -8,6 +8,7 @@ from typing import Any, Final, NoReturn, Protocol
 from txndb.errors import ColumnarError
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.values import FAILS, Value
+from txndb.sql.columnar.zones import with_offset
 from txndb.sql.plan.expr import Call, Expr
 from txndb.sql.types import core as t
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, UNIX_EPOCH_US
@@ -21,7 +22,7 @@ _MOMENTS: Final = frozenset((t.DATE.oid, t.TIMESTAMP.oid, t.TIMESTAMPTZ.oid))
 MOMENT_US_MAX: Final = 1900 * 365 * DAY_US
 """Calendar arithmetic is translated for finite values this close to the year 2000."""
 _DATE_FIELDS: Final = ("year", "quarter", "month", "week", "day", "dow", "isodow", "doy", "isoyear")
-_TRUNCATIONS: Final = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
+_DAYS: Final = ("year", "quarter", "month", "week", "day")
 WILDCARDS_MAX: Final = 3
 """DuckDB backtracks over the % signs of a pattern that also has _ or an escape, and cannot be interrupted meanwhile."""
 
@@ -160,26 +161,29 @@ def _moment(value: Value, type_: t.SqlType) -> Value:
     return value._replace(type=type_)
 
 
-def _shifted(value: Value, microseconds: int, type_: t.SqlType) -> Value:
-    return _moment(v.add("+", value, v.literal(microseconds)._replace(type=type_)), type_)
-
-
-def _offset_us(given: Arguments) -> int:
-    if given.zone.fixed is None:
-        raise ColumnarError("converting timestamps to or from a time zone with rules is not supported")
-    return given.zone.fixed * SECOND_US
+def _zoned(given: Arguments, value: Value, target: t.SqlType) -> Value:
+    """Convert between an instant and the wall-clock time in the session's zone."""
+    zone, is_to_local = given.zone, target.oid == t.TIMESTAMP.oid
+    symbol = "+" if is_to_local else "-"
+    if zone.fixed is None:
+        return _moment(
+            with_offset(value, symbol, zone.offset_at if is_to_local else zone.offset_of_local), target
+        )
+    return _moment(v.add(symbol, value, v.literal(zone.fixed * SECOND_US)), target)
 
 
 def _wall_clock(given: Arguments, value: Value) -> Value:
     if value.type.oid == t.DATE.oid:
         return _moment(v.multiply(value, v.literal(DAY_US)), t.TIMESTAMP)
-    return _shifted(value, _offset_us(given), t.TIMESTAMP) if value.type.oid == t.TIMESTAMPTZ.oid else value
+    return _zoned(given, value, t.TIMESTAMP) if value.type.oid == t.TIMESTAMPTZ.oid else value
 
 
 def _instant(given: Arguments, value: Value) -> Value:
-    if value.type.oid == t.TIMESTAMPTZ.oid:
-        return value
-    return _shifted(_wall_clock(given, value), -_offset_us(given), t.TIMESTAMPTZ)
+    return (
+        value
+        if value.type.oid == t.TIMESTAMPTZ.oid
+        else _zoned(given, _wall_clock(given, value), t.TIMESTAMPTZ)
+    )
 
 
 def _convert_moment(given: Arguments, value: Value, target: t.SqlType) -> Value:
@@ -211,29 +215,40 @@ def _calendar_arithmetic(given: Arguments, call: Call) -> Value:
     return _moment(v.add(call.name, value, step), call.type)
 
 
-def _field_and_timestamp(given: Arguments, call: Call, fields: Sequence[str]) -> tuple[str, str]:
-    """Return the field that a call names, and its argument as a wall-clock timestamp of DuckDB."""
+def _field_and_local(given: Arguments, call: Call, fields: Sequence[str]) -> tuple[str | None, Value]:
+    """Return the field that a call names, and its argument as a wall-clock time."""
     if len(call.args) != 2 or call.args[1].type.oid not in _MOMENTS:
         refuse(call)
     field, local = given.constant(call.args[0]), _wall_clock(given, given.value(call.args[1]))
     if field is not None and field.lower() not in fields:
         raise ColumnarError(f"this field of {call.name} is not supported")
-    known = "NULL" if field is None else f"'{fields[fields.index(field.lower())]}'"
-    return known, f"make_timestamp(CAST({_moment(local, t.TIMESTAMP).sql} AS BIGINT) + {UNIX_EPOCH_US})"
+    return field and fields[fields.index(field.lower())], _moment(local, t.TIMESTAMP)
+
+
+def _duckdb_timestamp(local: Value) -> str:
+    return f"make_timestamp(CAST({local.sql} AS BIGINT) + {UNIX_EPOCH_US})"
 
 
 def _extract(given: Arguments, call: Call) -> Value:
     of_clock = () if call.args[1].type.oid == t.DATE.oid else ("hour", "minute")
-    field, stamp = _field_and_timestamp(given, call, (*_DATE_FIELDS, *of_clock))
-    number = Value(f"CAST(date_part(CAST({field} AS VARCHAR), {stamp}) AS BIGINT)", t.NUMERIC, 9999)
+    field, local = _field_and_local(given, call, (*_DATE_FIELDS, *of_clock))
+    if field is None:
+        return _null(given, call)
+    number = Value(f"CAST(date_part('{field}', {_duckdb_timestamp(local)}) AS BIGINT)", t.NUMERIC, 9999)
     return v.to_float(number) if call.type.oid == t.FLOAT8.oid else number
 
 
 def _date_trunc(given: Arguments, call: Call) -> Value:
-    field, stamp = _field_and_timestamp(given, call, _TRUNCATIONS)
-    sql = f"(epoch_us(CAST(date_trunc(CAST({field} AS VARCHAR), {stamp}) AS TIMESTAMP)) - {UNIX_EPOCH_US})"
-    local = Value(sql, t.TIMESTAMP, _wall_clock(given, given.value(call.args[1])).bound + 366 * DAY_US)
-    return _convert_moment(given, local, call.type)
+    field, local = _field_and_local(given, call, (*_DAYS, "hour", "minute", "second"))
+    if field is None:
+        return _null(given, call)
+    sql = (
+        f"(epoch_us(CAST(date_trunc('{field}', {_duckdb_timestamp(local)}) AS TIMESTAMP)) - {UNIX_EPOCH_US})"
+    )
+    if field not in _DAYS:  # the value keeps its own offset, so an hour that occurs twice begins twice
+        value = given.value(call.args[1])
+        return value._replace(sql=f"({value.sql} - ({local.sql} - {sql}))", bound=value.bound + DAY_US)
+    return _convert_moment(given, Value(sql, t.TIMESTAMP, local.bound + 366 * DAY_US), call.type)
 
 
 # --- text

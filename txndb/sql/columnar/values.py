@@ -158,7 +158,7 @@ def divide_whole(symbol: str, a: Value, b: Value) -> Value:
     return Value(_exactly(symbol, a, b._replace(sql=nonzero(b.sql)), a.bound), a.type, a.bound)
 
 
-def _bind(values: str, name: str, body: str) -> str:
+def with_names(values: str, name: str, body: str) -> str:
     """Evaluate `body` with a name for a struct of values, so that their expressions need not be repeated."""
     return f"list_transform([{{{values}}}], lambda {name}: {body})[1]"
 
@@ -185,8 +185,8 @@ def divide(a: Value, b: Value) -> Value:
         f"CASE WHEN q.b = 0 THEN {FAILS} WHEN q.a = 0 THEN 0 * q.b WHEN q.s > {held} AND q.a + q.b IS NOT NULL "
         f"THEN {FAILS} ELSE {quotient} * {power_of_ten(f'{held} - q.s')} END"
     )
-    sql = _bind(operands, "o", _bind(f"'a': o.a, 'b': o.b, 's': {scale}", "q", body))
-    return Value(sql, NUMERIC, 1 << 127, held, _bind(operands, "o", scale))
+    sql = with_names(operands, "o", with_names(f"'a': o.a, 'b': o.b, 's': {scale}", "q", body))
+    return Value(sql, NUMERIC, 1 << 127, held, with_names(operands, "o", scale))
 
 
 def rounded(value: Value, scale: int) -> Value:
