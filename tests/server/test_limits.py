@@ -201,6 +201,7 @@ def test_limits_are_read_with_their_units() -> None:
         connections=7, message_bytes=1 << 20, lock_wait_us=1_500_000, transaction_bytes=2048
     )
     assert parse_limits(["lock_wait=0"]).lock_wait_us == 0
+    assert parse_limits(["columnar_bytes=0"]).columnar_bytes == 0
     assert parse_limits([]) == NodeLimits()
     for name, ceiling in CEILINGS.items():
         assert getattr(NodeLimits(), name) <= ceiling

@@ -164,7 +164,9 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
             names = ", ".join(unit for unit in units if unit)
             raise ConfigError(f"--limit {text}: expected a number{f' with a unit: {names}' if names else ''}")
         number = int(float(found[1]) * units.get(found[2], 1))
-        if number > CEILINGS.get(key, number) or (number == 0 and key != "lock_wait_us"):
+        if number > CEILINGS.get(key, number) or (
+            number == 0 and key not in ("lock_wait_us", "columnar_bytes")
+        ):
             raise ConfigError(f"--limit {text}: expected 1 … {CEILINGS.get(key, 'any')}")
         given[key] = number
     return NodeLimits(**given)
