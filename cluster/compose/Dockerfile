@@ -5,7 +5,7 @@ RUN useradd --create-home --uid 1000 txndb && install -d -o txndb -m 700 /data /
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY txndb ./txndb
-RUN pip install --no-cache-dir -c constraints.txt .
+RUN pip install --no-cache-dir -c constraints.txt '.[columns]'
 USER txndb
 VOLUME /data
 EXPOSE 7432 7433 7480

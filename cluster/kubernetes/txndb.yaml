@@ -70,8 +70,8 @@ spec:
           startupProbe: { tcpSocket: { port: rpc }, periodSeconds: 2, failureThreshold: 60 }
           livenessProbe: { tcpSocket: { port: rpc }, periodSeconds: 10, failureThreshold: 6 }
           resources:
-            requests: { cpu: "1", memory: 256Mi }
-            limits: { memory: 1Gi }
+            requests: { cpu: "1", memory: 512Mi }
+            limits: { memory: 2Gi } # see Memory in cluster/README.md
           volumeMounts: [{ name: data, mountPath: /data }, { name: certs, mountPath: /certs, readOnly: true }]
       volumes:
         - name: certs # running nodes take up a renewed secret
