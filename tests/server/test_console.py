@@ -64,7 +64,7 @@ def look_at_work(browser, cluster, home):
             browser.get(home + "sessions")
             shows(browser, f"{holder.info.backend_pid}\tidle in transaction", HOSTILE)
     browser.get(home + "statements")
-    press(browser, *[Keys.TAB] * 9, Keys.ENTER)
+    press(browser, *[Keys.TAB] * 10, Keys.ENTER)
     shows(browser, "Scan")
     browser.execute_script("return refresh()")
     assert browser.execute_script("return document.activeElement.parentElement.open")
@@ -72,9 +72,13 @@ def look_at_work(browser, cluster, home):
         ("traces", "Prepare log round"),
         ("jobs", "None is running"),
         ("logs", "elections won"),
+        ("copies", "No query has asked for one"),
     ):
         browser.get(home + page)
         shows(browser, text)
+    with psycopg.connect(cluster.nodes[1].url, autocommit=True, options="-c txndb.columnar=on") as conn:
+        conn.execute(f'SELECT count(*) FROM "{HOSTILE}"')
+    shows(browser, f"{HOSTILE}\t2\tready", "100%", "0.0 MB")
 
 
 def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Final, TypeVar
 
+from txndb.cluster.columnar.copies import CopyReport
 from txndb.cluster.node import Node
 from txndb.console.drawings import chart, trace_drawing
 from txndb.console.history import SAMPLES, Sample, collect_samples
@@ -17,6 +18,7 @@ from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.activity import StatementKey
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.ddl.spans import key_text
@@ -27,7 +29,7 @@ from txndb.sql.session.statement_stats import StatementStats
 from txndb.sql.types import DEFAULT_CONTEXT
 
 T = TypeVar("T")
-PAGES: Final = ("overview", "ranges", "sessions", "statements", "traces", "jobs", "logs")
+PAGES: Final = ("overview", "ranges", "sessions", "statements", "traces", "jobs", "copies", "logs")
 ROWS: Final = 100
 _TOP: Final = 15
 _CATALOG_TIMEOUT_S: Final = 0.5
@@ -255,9 +257,31 @@ class Console:
         heads = ">pid", "statement", "phase", ">done", ">since"
         return table("Backups, restores and concurrent indexes", heads, rows, "None is running.")
 
+    async def _copies(self, number: int) -> object:
+        catalog, columnar = await self._names(), self._node.sql.columnar
+        reports = sorted(await columnar.reports(), key=lambda one: (one.table_id, one.node))
+        shown, links = _paginate(reports, number)
+        heads = "table", ">node", "state", "progress", ">versions", ">pending", ">size", "why it was dropped"
+        obstacle = columnar.obstacle()
+        nothing = f"This node keeps none: {obstacle}." if obstacle else "No query has asked for one."
+        return links, table(
+            "Columnar copies of all nodes", heads, [_copy_row(catalog, one) for one in shown], nothing
+        )
+
     async def _logs(self, number: int) -> object:
         shown, links = _paginate(list(self._log)[::-1], number)
         return links, table("The newest first", ("time", "message"), [line.split(" ", 1) for line in shown])
+
+
+def _copy_row(catalog: Catalog, copy: CopyReport) -> tuple[object, ...]:
+    found = catalog.by_id(copy.table_id)
+    name = tag("code", found.name if isinstance(found, TableDesc) else copy.table_id)
+    state = _state(copy.state, {"ready": "good", "dropped": "bad"}.get(copy.state, "quiet"))
+    if copy.size_bytes is None:
+        return name, copy.node, state, "", "", "", "", copy.detail or ""
+    progress = tag("label", tag("progress", value=copy.progress), f" {copy.progress:.0%}")
+    sizes = f"{copy.versions:,}", f"{copy.pending_versions:,}", f"{copy.size_bytes / 2**20:,.1f} MB"
+    return name, copy.node, state, progress, *sizes, ""
 
 
 def _statement_row(title: str, key: StatementKey, tally: StatementStats) -> tuple[object, ...]:
