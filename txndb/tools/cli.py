@@ -19,6 +19,7 @@ from txndb.server.cli import fail
 )
 @click.option("--no-kill", is_flag=True, help="Leave the leader alone.")
 @click.option("--grow", is_flag=True, help="Another story: grow to five nodes, lose one for good, heal.")
+@click.option("--analytics", is_flag=True, help="Another story: a live report from columnar copies.")
 @click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 @click.option("-e", "execute", metavar="SQL", help="Run SQL on the cluster afterwards, instead of the shell.")
@@ -32,9 +33,11 @@ def demo(
     execute: str | None,
     secure: bool,
     grow: bool,
+    analytics: bool,
 ) -> None:
     """A cluster of real processes loses its leader under load and keeps every cent."""
     from txndb.client import Error
+    from txndb.cluster.columnar.dispatch import is_installed
     from txndb.errors import TxndbError
     from txndb.server.main import explain
     from txndb.tools.demo_cli import run_demo
@@ -43,8 +46,12 @@ def demo(
         raise click.UsageError(
             "--grow begins with three nodes and kills one: leave out --nodes and --no-kill."
         )
+    if analytics and grow:
+        raise click.UsageError("--analytics and --grow are different stories: choose one.")
+    if analytics and not is_installed():
+        fail("--analytics needs columnar copies: pip install 'txndb[columns]'", 1)
     try:
-        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, grow)
+        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, grow, analytics)
     except TxndbError as e:
         fail(explain(e), 1)
     except Error as e:

@@ -41,10 +41,21 @@ RECONNECT_S: Final = 0.05
 READ_EVERY_S: Final = 0.5
 CALL_TIMEOUT_US: Final = 5_000_000
 _LOST: Final = (OperationalError, InterfaceError)
+_LEDGER: Final = "SELECT count(*) FROM transfers WHERE source IS NOT NULL"
 Story = Callable[["Demo"], Awaitable[None]]
 
 
-class DemoResult(msgspec.Struct, frozen=True):
+class ReportResult(msgspec.Struct, frozen=True):
+    """The results of the report of `--analytics`. Times are medians."""
+
+    ledger_rows: int
+    refreshes: int
+    wrong: int
+    columns_ms: float
+    rows_ms: float
+
+
+class DemoResult(msgspec.Struct, frozen=True, omit_defaults=True):
     """The results of one run, which `--json` prints."""
 
     transfers: int
@@ -62,6 +73,7 @@ class DemoResult(msgspec.Struct, frozen=True):
     ledger: int
     nodes: int
     killed_node: int
+    report: ReportResult | None = None
 
 
 @dataclass
@@ -98,11 +110,17 @@ class Demo:
         seconds: float,
         kill: bool,
         *,
+        prepare: Story | None = None,
         story: Story | None = None,
         splits: Sequence[int] = SPLITS,
+        pause_s: float = 0.0,
     ) -> None:
-        """`story` is an extra scenario to run against the cluster. The transfers end when it does."""
-        self._story = story
+        """`story` is an extra scenario to run against the cluster. The transfers end when it does. `prepare` runs
+        before they begin, and may enter earlier transfers in the ledger. Each client waits for `pause_s` between
+        transfers, on average."""
+        self._pause_s = pause_s
+        self._prepare, self._story = prepare, story
+        self._earlier_transfers = 0
         self._splits = splits
         self.cluster = cluster
         self.seconds = seconds
@@ -121,6 +139,9 @@ class Demo:
         conn = await connect(self.cluster.nodes[0])
         async with conn:
             await self._open_accounts(conn)
+            if self._prepare is not None:
+                await self._prepare(self)
+                self._earlier_transfers = await scalar(conn, _LEDGER)
             before = await total(conn)
         self.tally.total = before
         self._began_s = time.monotonic()
@@ -155,7 +176,7 @@ class Demo:
         async with await connect(self.cluster.nodes[0]) as conn:
             await self._resolve(conn)
             after = await total(conn)
-            ledger = await scalar(conn, "SELECT count(*) FROM transfers WHERE source IS NOT NULL")
+            ledger = await scalar(conn, _LEDGER) - self._earlier_transfers
         agree = await replicas_agree(self.cluster.nodes)
         tally = self.tally
         ok = (
@@ -199,6 +220,8 @@ class Demo:
                     await self._resolve(conn)
                     while self.elapsed_s < self.seconds:
                         await self._transfer(conn)
+                        if self._pause_s:
+                            await asyncio.sleep(self._rand.uniform(0, 2 * self._pause_s))
             except _LOST:
                 gateway += 1
                 await asyncio.sleep(RECONNECT_S)
@@ -357,7 +380,7 @@ def compare(nodes: list[dict[int, tuple[int, str]]], *, complete: bool = True) -
 def describe(result: DemoResult) -> list[tuple[str, str]]:
     """Return the result as (label, value) lines for display."""
     verdict: Callable[[Any], str] = lambda good: "yes" if good else "NO"  # noqa: E731
-    return [
+    lines = [
         ("transfers", f"{result.transfers:,} ({result.tps:,.0f}/s, {result.retries:,} retried)"),
         ("longest gap without a commit", f"{result.failover_gap_ms:,.0f} ms"),
         ("total before / after", f"{result.total_before:,} / {result.total_after:,}"),
@@ -366,3 +389,12 @@ def describe(result: DemoResult) -> list[tuple[str, str]]:
         ("ambiguous outcomes", f"{result.ambiguous} ({result.resolved} resolved after the gateway's death)"),
         ("replicas agree", verdict(result.replicas_agree)),
     ]
+    if report := result.report:
+        lines += [
+            (
+                "reports",
+                f"{report.refreshes} over {report.ledger_rows:,} transfers, {report.wrong} of them wrong",
+            ),
+            ("report on columns / on rows", f"{report.columns_ms:,.0f} ms / {report.rows_ms:,.0f} ms"),
+        ]
+    return lines

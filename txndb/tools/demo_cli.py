@@ -7,6 +7,7 @@ import math
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,8 @@ import click
 import msgspec
 
 if TYPE_CHECKING:
+    from rich.console import RenderableType
+
     from txndb.tools.demo import Demo, DemoResult
     from txndb.tools.localcluster import LocalCluster
 
@@ -27,6 +30,7 @@ def run_demo(
     execute: str | None,
     secure: bool = False,
     grow: bool = False,
+    analytics: bool = False,
 ) -> bool:
     """Run the command `demo`, and return whether its checks passed."""
     from txndb.tools.keyring import Keyring
@@ -40,7 +44,12 @@ def run_demo(
         with LocalCluster(
             directory, nodes, keyring=Keyring(directory / "certs") if secure else None
         ) as cluster:
-            result = _grow(cluster, as_json) if grow else _run(cluster, seconds, kill and nodes > 1, as_json)
+            if analytics:
+                result = _analytics(cluster, seconds, as_json)
+            elif grow:
+                result = _grow(cluster, as_json)
+            else:
+                result = _run(cluster, seconds, kill and nodes > 1, as_json)
             _report(result, as_json, restarted=not grow)
             ok = result.ok
             if not as_json:
@@ -65,17 +74,31 @@ def _run(cluster: LocalCluster, seconds: float, kill: bool, as_json: bool) -> De
 
 
 def _grow(cluster: LocalCluster, as_json: bool) -> DemoResult:
-    from rich.live import Live
-
     from txndb.tools.demo import Demo
     from txndb.tools.grow import SPLITS, GrowScenario
 
     story = GrowScenario()
     run = Demo(cluster, math.inf, kill=False, story=story.play, splits=SPLITS)
+    return _run_with_picture(run, story.picture, as_json)
+
+
+def _analytics(cluster: LocalCluster, seconds: float, as_json: bool) -> DemoResult:
+    from txndb.tools.analytics import PAUSE_S, ReportScenario
+    from txndb.tools.demo import Demo
+
+    story = ReportScenario(seconds)
+    run = Demo(cluster, math.inf, kill=False, prepare=story.prepare, story=story.play, pause_s=PAUSE_S)
+    result, report = _run_with_picture(run, story.picture, as_json), story.result()
+    return msgspec.structs.replace(result, report=report, ok=result.ok and not report.wrong)
+
+
+def _run_with_picture(run: Demo, picture: Callable[[Demo], RenderableType], as_json: bool) -> DemoResult:
+    from rich.live import Live
+
     if as_json:
         return asyncio.run(run.run(lambda _: None))
-    with Live() as live:
-        return asyncio.run(run.run(lambda demo: live.update(story.picture(demo))))
+    with Live(picture(run)) as live:
+        return asyncio.run(run.run(lambda demo: live.update(picture(demo))))
 
 
 def _run_with_bar(run: Demo, seconds: float) -> DemoResult:
