@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any, Final
 
 from txndb.client.errors import DataError, NotSupportedError
@@ -18,6 +19,16 @@ RawRows = list[list[bytes | None]]
 
 _NUMERIC, _TIMESTAMPTZ, _INTERVAL = 1700, 1184, 1186
 _DIGITS_128, _DIGITS_256 = 38, 76
+_DAY_US: Final = 86_400_000_000
+_CAST_ONLY: Final = frozenset((16, 17, 20, 21, 23, 25, 700, 701, 1042, 1043))
+_DAYS: Final = (-730_118, 2_921_938)
+"""The days from 2000 to the second and to the last but one of Python's dates, which it can hold in any time zone."""
+_DATETIMES: Final = {
+    1082: (10_957, *_DAYS),
+    1083: (0, 0, _DAY_US - 1),
+    **dict.fromkeys((1114, _TIMESTAMPTZ), tuple(days * _DAY_US for days in (10_957, *_DAYS))),
+}
+"""For each type: what turns a node's integer into Arrow's, and the lowest and highest one that the driver loads."""
 _ARROW: Final = {
     **{16: "bool", 17: "binary", 20: "int64", 21: "int16", 23: "int32", 26: "uint32"},
     **{700: "float32", 701: "float64", 1082: "date32", 1083: "time64[us]", 1114: "timestamp[us]"},
@@ -121,3 +132,45 @@ def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
         whole = max((max(number.adjusted() + 1, 0) for number in numbers), default=0)
         precision = max(_DIGITS_128, whole + scale)
     return (arrow.decimal128 if precision <= _DIGITS_128 else arrow.decimal256)(precision, scale)
+
+
+def converted_table(columns: tuple[Column, ...], internal: Any) -> Any:
+    """Return what `arrow_table` would, from an Arrow table of a node's internal values and without making rows. Return
+    None if a type or a value needs the rows."""
+    arrow, compute = _library("pyarrow", "arrow"), _library("pyarrow.compute", "arrow")
+    try:
+        arrays = [_converted(arrow, compute, *pair) for pair in zip(columns, internal.columns, strict=True)]
+    except (ValueError, arrow.ArrowException):
+        return None
+    return arrow.Table.from_arrays(arrays, names=[column.name for column in columns])
+
+
+def _converted(arrow: Any, compute: Any, column: Column, values: Any) -> Any:
+    oid = column.type_oid
+    if oid == _NUMERIC:
+        return values.cast(_type_of_decimal_texts(arrow, compute, column.typmod, values))
+    kind = _arrow_type(arrow, oid)
+    if oid in _DATETIMES:
+        shift, lowest, highest = _DATETIMES[oid]
+        if not all(lowest <= one <= highest for one in _extremes(compute, values)):
+            raise ValueError("a value is out of Python's range")
+        values = compute.add(values, shift).cast(f"int{kind.bit_width}")
+    elif oid not in _CAST_ONLY:
+        raise ValueError("the type has no conversion")
+    return values.cast(kind)
+
+
+def _type_of_decimal_texts(arrow: Any, compute: Any, typmod: int, texts: Any) -> Any:
+    """Return the type of numerics that are written like 1234E-2, from the longest text with each scale. A sign counts
+    as a digit here, so a precision above the usual one needs the rows."""
+    scales = compute.list_element(compute.split_pattern(texts, "E-"), 1)
+    widths = arrow.table({"scale": scales, "length": compute.find_substring(texts, "E")}).drop_null()
+    longest = widths.group_by("scale", use_threads=False).aggregate([("length", "max")]).to_pylist()
+    bounds = [Decimal(f"{'9' * one['length_max']}E-{one['scale']}") for one in longest]
+    if _decimal_type(arrow, -1, bounds).precision > _DIGITS_128:
+        raise ValueError("the precision depends on the values")
+    return _decimal_type(arrow, typmod, bounds)
+
+
+def _extremes(compute: Any, values: Any) -> list[int]:
+    return [one for one in compute.min_max(values).as_py().values() if one is not None]

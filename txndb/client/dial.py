@@ -12,11 +12,15 @@ import socket
 import ssl
 import struct
 import threading
+from collections import deque
+from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import Final, Protocol
 
 from txndb import silence
 from txndb.client.errors import Error, OperationalError, from_node, lost
+from txndb.client.handover import HandedRows
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
@@ -81,7 +85,7 @@ def _tune(sock: socket.socket, target: Target) -> None:
 class EmbeddedNode(Protocol):
     """The interface of the node that `txndb.server.embedded.open_embedded` returns."""
 
-    def connect(self) -> socket.socket: ...
+    def connect(self, hand_over: Callable[..., None] | None = None) -> socket.socket: ...
     def close(self) -> None: ...
 
 
@@ -218,11 +222,14 @@ class EmbeddedDialer:
         shared = self._shared
         if shared is None:
             raise lost("the connection is closed", "08003")
+        handed: deque[HandedRows] = deque()
+        connect = partial(shared.node.connect, lambda rows, encode: handed.append(HandedRows(rows, encode)))
         try:
-            sock = await waiter.call(shared.node.connect, socket.socket.close)
+            sock = await waiter.call(connect, socket.socket.close)
         except TxndbError as error:
             raise from_node(error) from error
         wire = Wire(sock, lambda: Transport(shared.node.connect()), waiter, local=True)
+        wire.handed = handed
         await wire.start(
             self._target.user, self._target.password, {"database": self._target.database, **settings}
         )

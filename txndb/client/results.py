@@ -7,6 +7,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError
+from txndb.client.handover import HandedRows
 from txndb.client.loading import Loaders, precision_and_scale
 from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
@@ -160,7 +161,14 @@ class Results(Generic[C]):
         return [tuple([None if raw is None else raw.decode() for raw in row]) for row in self._take()]
 
     def _arrow_table(self) -> Any:
-        return dataframes.arrow_table(self._must_have_rows(), self._take, self._open().loaders)
+        columns = self._must_have_rows()
+        rows: object = self._rows
+        if isinstance(rows, HandedRows):
+            table = dataframes.converted_table(columns, rows.table.slice(self._at))
+            if table is not None:
+                self._at = len(rows)
+                return table
+        return dataframes.arrow_table(columns, self._take, self._open().loaders)
 
     def _data_frame(self) -> Any:
         return dataframes.data_frame(self._must_have_rows(), self._take, self._open().loaders)

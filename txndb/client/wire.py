@@ -89,6 +89,8 @@ class Wire:
         self.status = "I"
         self.notices: list[dict[str, str]] = []
         self.notifications: list[backend.NotificationResponse] = []
+        self.handed: deque[Any] = deque()
+        """The `HandedRows` of an embedded node whose turn among its messages is still to come."""
         self._key = (0, 0)
         self._copying: _ResultReader | None = None
         """The reader of a running COPY … TO STDOUT. Any other request would receive that COPY's messages."""
@@ -463,6 +465,8 @@ class _ResultReader:
                 raise self.error
         elif kind is backend.CopyResponse:
             return self._copy(message)
+        elif kind is backend.ParameterStatus and message.name == backend.HANDED_OVER and self._wire.handed:
+            self._answer.rows = self._wire.handed.popleft()
         else:
             self._wire._handle_async_message(message)
         return False

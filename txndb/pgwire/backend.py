@@ -223,6 +223,10 @@ class CopyResponse(msgspec.Struct, frozen=True):
     formats: tuple[int, ...]
 
 
+HANDED_OVER: Final = "txndb.handed_over"
+"""A ParameterStatus of this name stands for all rows of a result, which an embedded node has handed to its client."""
+
+
 class DataRow(msgspec.Struct, frozen=True):
     """One row, values still encoded."""
 

@@ -5,7 +5,8 @@
 
 The driver uses pgwire over the pair as it would over a socket, so embedded and remote behave alike; nothing
 listens, and the node has no peers (`NoPeers`). Memory: engine and log in memory. Directory: the same files as a node
-started by `txndb start`, locked in the same way, so a program and a server never share one.
+started by `txndb start`, locked in the same way, so a program and a server never share one. Only a result
+that columnar copies have computed bypasses the pair (`txndb.client.handover`).
 
 Invariants: 1. `open_embedded` returns after the node serves, or raises the start-up error. 2. `close` is idempotent,
 ends every connection, waits for the disk, and runs at interpreter exit if the program forgot it.
@@ -32,6 +33,7 @@ from txndb.server.timesource import make_time_source
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node
+    from txndb.server.pg.contract import HandOver
     from txndb.server.pg.listener import PgServer
 
 DRAIN_S: Final = 2.0
@@ -85,7 +87,7 @@ class Embedded:
             raise self._error
         atexit.register(self.close)
 
-    def connect(self) -> socket.socket:
+    def connect(self, hand_over: HandOver | None = None) -> socket.socket:
         """Return a socket that is connected to the node's pgwire server."""
         loop, pg = self._loop, self._pg
         if loop is None or pg is None or not self._thread.is_alive():
@@ -93,7 +95,7 @@ class Embedded:
         ours, theirs = socket.socketpair()
         theirs.setblocking(False)
         try:
-            asyncio.run_coroutine_threadsafe(pg.attach(theirs), loop).result()
+            asyncio.run_coroutine_threadsafe(pg.attach(theirs, hand_over), loop).result()
         except RuntimeError:  # the loop was closed between the check and the call
             ours.close()
             theirs.close()

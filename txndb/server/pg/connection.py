@@ -41,7 +41,7 @@ from txndb.errors import (
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.server.pg.contract import NewSession, WirePrepared, WireResult, WireSession, WireTimeout
+from txndb.server.pg.contract import HandOver, NewSession, WirePrepared, WireResult, WireSession, WireTimeout
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.shortpath import ShortPath
@@ -55,6 +55,7 @@ from txndb.server.pg.startup import (
 )
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import GoneError, PgStream
+from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.session.api import Notice
 
@@ -91,8 +92,9 @@ class Server(Protocol):
 class PgConnection:
     """Answers the messages of one client socket, as the module's docstring specifies. The server is its only owner."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, hand_over: HandOver | None = None) -> None:
         self._server = server
+        self._hand_over = hand_over
         self._limits = server.limits
         self.stream = PgStream(server.limits, self)
         self._out = self.stream.out
@@ -307,6 +309,8 @@ class PgConnection:
         self._session.inbox.on_arrival = self.stream.wake
         self._session.attach(handshake.connection(), self._terminate)
         self._session.enable_streaming()
+        if self._hand_over is not None:
+            self._session.enable_arrow()
         self.stream.trust_client()
         self._reported = dict(self._session.parameters)
         self.stream.set_client_encoding(self._reported["client_encoding"])
@@ -628,7 +632,10 @@ class PgConnection:
             return
         rows = result.rows
         if shape is not None and rows:
-            if len(rows) <= ROWS_PER_CHUNK:
+            if self._hand_over is not None and type(rows) is ArrowRows:
+                self._hand_over(rows, shape.encode)
+                out.append(backend.parameter_status(backend.HANDED_OVER, ""))
+            elif len(rows) <= ROWS_PER_CHUNK:
                 chunk = shape.encode(rows)
                 out.append(chunk)
                 if len(chunk) >= OUT_BYTES_FLUSH:

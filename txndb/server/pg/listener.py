@@ -27,7 +27,7 @@ from txndb.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import default_rules
 from txndb.server.pg.connection import PgConnection
-from txndb.server.pg.contract import NewSession, TypeIO
+from txndb.server.pg.contract import HandOver, NewSession, TypeIO
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import CodecCache
 from txndb.server.pg.stream import PgStream
@@ -78,9 +78,11 @@ class PgServer:
         )
         return int(self._listener.sockets[0].getsockname()[1])
 
-    async def attach(self, sock: socket.socket) -> None:
+    async def attach(self, sock: socket.socket, hand_over: HandOver | None = None) -> None:
         """Serve one already connected socket, such as one end of a socketpair."""
-        await asyncio.get_running_loop().create_connection(lambda: PgConnection(self).stream, sock=sock)
+        await asyncio.get_running_loop().create_connection(
+            lambda: PgConnection(self, hand_over).stream, sock=sock
+        )
 
     @property
     def connection_count(self) -> int:

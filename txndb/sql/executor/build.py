@@ -29,7 +29,7 @@ from txndb.sql.executor.operators import base as ops
 from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
-from txndb.sql.executor.operators.columnar import ColumnarChoice, ColumnarScan, Part
+from txndb.sql.executor.operators.columnar import ColumnarChoice, ColumnarScan, Part, picked_columns
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
@@ -314,8 +314,9 @@ class Builder:
     def _columnar(self, node: ph.ColumnarChoice) -> ops.Operator:
         parts = {part.number: part for part in ph.columnar_parts(node.columnar)}.values()
         compiled = [Part(part, row_tuple(self.gen(), part.constants)) for part in parts]
+        output = [] if self.effects.possible else picked_columns(node.columnar)
         return ColumnarChoice(
-            compiled, self.build(node.columnar), self.build(node.on_rows), node.on_rows.cost
+            compiled, self.build(node.columnar), self.build(node.on_rows), node.on_rows.cost, output
         )
 
     # --- joins

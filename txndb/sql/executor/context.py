@@ -46,7 +46,7 @@ class RowCounter(Protocol):
 class StatementState:
     """The state that a statement shares with its subqueries."""
 
-    __slots__ = ("block", "columnar", "rows", "triggers", "usage", "watchers")
+    __slots__ = ("block", "columnar", "rows", "takes_arrow", "triggers", "usage", "watchers")
 
     block: RowCounter
     """The session's transaction, in which called functions run their statements."""
@@ -60,6 +60,8 @@ class StatementState:
         """The `StatementSnapshot` of each running statement that must not see this one's writes."""
         self.rows = 0
         """The number of rows processed since the statement last yielded to the event loop."""
+        self.takes_arrow = False
+        """Whether the whole result may be one batch that is an `ArrowRows`."""
         self.usage: Usage | None = None
         """The statement's memory use, once it holds rows."""
 

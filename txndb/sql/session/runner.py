@@ -32,6 +32,7 @@ from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.streaming import StreamingResult
 from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
+from txndb.sql.types.context import USUAL_STYLES
 
 
 class QueryRunner:
@@ -40,6 +41,8 @@ class QueryRunner:
     def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
         self.streams_results = False
         """Whether the caller accepts streamed results (`Result.rest`)."""
+        self.takes_arrow = False
+        """Whether it also accepts `ArrowRows` as the rows of a result."""
         self._guard = guard
         self._planner = planner
         self._transactions = transactions
@@ -123,6 +126,7 @@ class QueryRunner:
             block.check_lease()
             return Result("EXPLAIN")
         if in_pieces and found.may_be_long:
+            x.work.takes_arrow = self.takes_arrow and self._sends_exact_text()
             answer = StreamingResult(block, found.stream(x, to_the_end=True), self._guard, self._transactions)
             rest = answer if await answer.gather() else None
             rows = answer.first
@@ -132,6 +136,11 @@ class QueryRunner:
             count, rows = await found.run(x)
         block.check_lease()
         return Result(command_tag(found.kind, count), columns, rows, rest=rest)
+
+    def _sends_exact_text(self) -> bool:
+        """Whether the text of values is in the usual style, so that it means to the client what Arrow would."""
+        context = self._context
+        return context.env.styles == USUAL_STYLES and context.parameters["client_encoding"] == "UTF8"
 
     # --- historical queries
 

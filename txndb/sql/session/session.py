@@ -158,6 +158,10 @@ class Session:
         before its next request."""
         self.runner.streams_results = True
 
+    def enable_arrow(self) -> None:
+        """Let the rows of a `Result` be `ArrowRows`, if columnar copies have computed all of it."""
+        self.runner.takes_arrow = True
+
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
         self._submitter.forget()

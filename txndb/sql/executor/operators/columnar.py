@@ -5,11 +5,11 @@ All parts run before the first row is made. So whatever goes wrong with them, th
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from decimal import Decimal
 from functools import partial
-from itertools import repeat
-from typing import Any, NamedTuple
+from itertools import chain, repeat
+from typing import Any, NamedTuple, cast
 
 from txndb.errors import ColumnarError, SqlError
 from txndb.ids import Timestamp
@@ -40,11 +40,35 @@ class TranslatedPart(NamedTuple):
     columns: list[Col]
 
 
-class ColumnarResult(NamedTuple):
-    """An Arrow table with these columns. Numerics are text in it."""
+class ArrowRows(Sequence[tuple[Any, ...]]):
+    """An Arrow table with these columns, whose rows are made when they are read. Numerics are text in it."""
 
-    table: Any
-    columns: list[Col]
+    def __init__(self, table: Any, columns: list[Col]) -> None:
+        self.table, self.columns = table, columns
+
+    def __len__(self) -> int:
+        return int(self.table.num_rows)
+
+    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+        return chain.from_iterable(self[at : at + PAUSE_ROWS] for at in range(0, len(self), PAUSE_ROWS))
+
+    def __getitem__(self, at: Any) -> Any:
+        if isinstance(at, slice):
+            return list(zip(*self.values(at), strict=True))
+        first = range(len(self))[at]
+        return self[first : first + 1][0]
+
+    def values(self, rows: slice) -> Iterator[list[Any]]:
+        """Yield the internal values of each column in some rows."""
+        for column, array in zip(self.columns, self.table[rows].columns, strict=False):
+            values = array.to_pylist()
+            yield [text and Decimal(text) for text in values] if column.type.kind == "decimal" else values
+
+    def picked(self, ids: Sequence[int]) -> ArrowRows:
+        """Return the columns with these ids, in this order."""
+        place_of = {column.id: at for at, column in enumerate(self.columns)}
+        places = [place_of[one] for one in ids]
+        return ArrowRows(self.table.select(places), [self.columns[at] for at in places])
 
 
 class ColumnarScan(Operator):
@@ -54,17 +78,16 @@ class ColumnarScan(Operator):
     layout: dict[int, int]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        table, columns = x.shared[~self.number]
-        for first in range(0, table.num_rows, PAUSE_ROWS):
-            batch = table.slice(first, PAUSE_ROWS)
+        result: ArrowRows = x.shared[~self.number]
+        for first in range(0, len(result), PAUSE_ROWS):
+            count = min(PAUSE_ROWS, len(result) - first)
             slots: list[Any] = [repeat(None)] * len(self.layout)
-            for column, array in zip(columns, batch.columns, strict=False):
-                values = array.to_pylist()
-                if column.type.kind == "decimal":
-                    values = [text and Decimal(text) for text in values]
+            for column, values in zip(
+                result.columns, result.values(slice(first, first + count)), strict=True
+            ):
                 slots[self.layout[column.id]] = values
-            yield list(zip(*slots, strict=False)) if columns else [(None,) * len(slots)] * batch.num_rows
-            await x.yield_to_loop(batch.num_rows)
+            yield list(zip(*slots, strict=False)) if result.columns else [(None,) * len(slots)] * count
+            await x.yield_to_loop(count)
 
 
 class ColumnarChoice(Operator):
@@ -74,6 +97,8 @@ class ColumnarChoice(Operator):
     columnar: Operator
     on_rows: Operator
     row_cost_us: float
+    output: list[int]
+    """The ids of the query's output columns if `columnar` only picks them from a part, and otherwise empty."""
 
     async def translate(self, x: ExecContext, *, counts: bool = True) -> list[TranslatedPart]:
         """Bring the copies up to the statement's snapshot, and make the queries. Raises `ColumnarError`."""
@@ -101,7 +126,7 @@ class ColumnarChoice(Operator):
                 for part in await self.translate(x):
                     table = await part.read.run(part.sql, part.fragments)
                     results[~part.number], nodes = (
-                        ColumnarResult(table, part.columns),
+                        ArrowRows(table, part.columns),
                         nodes | part.read.nodes,
                     )
                     hold.add(table.nbytes)
@@ -109,6 +134,11 @@ class ColumnarChoice(Operator):
             except ColumnarError as error:
                 chosen, results, x.work.columnar = self.on_rows, {}, error.message
                 hold.clear()
+            if x.work.takes_arrow and self.output and results:
+                (whole,) = results.values()
+                if {column.id for column in whole.columns}.issuperset(self.output):
+                    yield cast(Rows, whole.picked(self.output))
+                    return
             x.shared.update(results)
             try:
                 async for batch in chosen.batches(x):
@@ -116,6 +146,19 @@ class ColumnarChoice(Operator):
             finally:
                 for key in results:
                     x.shared.pop(key, None)
+
+
+def picked_columns(node: ph.Physical) -> list[int]:
+    """Return the ids of a plan's columns if it only picks them from a part, and otherwise nothing. The text of an
+    enumerated value depends on the catalog, so it cannot be made later."""
+    if isinstance(node, ph.ColumnarRows):
+        enums = {column.id for column in node.query.columns if column.type.category == "E"}
+        ids = sorted(node.layout, key=node.layout.__getitem__)
+        return ids if len(ids) == node.width and enums.isdisjoint(ids) else []
+    if isinstance(node, ph.ProjectRows) and (below := picked_columns(node.input)):
+        slots = [node.input.layout.get(one.id) if isinstance(one, Col) else None for one in node.exprs]
+        return [] if None in slots else [below[slot] for slot in slots if slot is not None]
+    return []
 
 
 def _snapshot(x: ExecContext, part: ph.ColumnarRows) -> Timestamp:

@@ -1,0 +1,52 @@
+"""Results that an embedded node hands over as Arrow tables, instead of sending their rows through the socket.
+
+Rows are made only if they are fetched, by the encoder that the node would have used. So they cannot differ.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
+
+from txndb.pgwire import backend
+
+if TYPE_CHECKING:
+    from txndb.sql.executor.operators.columnar import ArrowRows
+
+CHUNK_ROWS: Final = 1024
+RawRow = list[bytes | None]
+
+
+class HandedRows:
+    """Stands for the list of a result's raw rows. `encode` makes the DataRow messages of rows."""
+
+    def __init__(self, rows: ArrowRows, encode: Callable[[Any], bytes]) -> None:
+        self.table = rows.table
+        """The values in the node's internal representation."""
+        self._rows, self._encode = rows, encode
+        self._first = -1
+        self._chunk: list[RawRow] = []
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[RawRow]:
+        return chain.from_iterable(map(self._chunk_at, range(0, len(self), CHUNK_ROWS)))
+
+    def __getitem__(self, wanted: slice) -> list[RawRow]:
+        start, stop, _ = wanted.indices(len(self))
+        rows = []
+        while start < stop:
+            first = start - start % CHUNK_ROWS
+            rows += self._chunk_at(first)[start - first : stop - first]
+            start = first + CHUNK_ROWS
+        return rows
+
+    def _chunk_at(self, first: int) -> list[RawRow]:
+        """Return a chunk of rows, and keep it for the next `fetchone`."""
+        if first != self._first:
+            data = self._encode(self._rows[first : first + CHUNK_ROWS])
+            messages: list[Any] = backend.BackendParser().feed(data)
+            self._first, self._chunk = first, [message.values for message in messages]
+        return self._chunk
