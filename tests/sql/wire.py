@@ -108,6 +108,7 @@ _IN_PUBLIC = b"namespace = 'public'::regnamespace"
 _LEFT = {
     b"SEQUENCE": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'S' AND rel" + _IN_PUBLIC,
     b"VIEW": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'v' AND rel" + _IN_PUBLIC,
+    b"MATERIALIZED VIEW": b"SELECT quote_ident(matviewname) FROM pg_matviews WHERE schemaname = 'public'",
     b"ROUTINE": b"SELECT oid::regprocedure FROM pg_proc WHERE pro" + _IN_PUBLIC,
     b"TYPE": b"SELECT quote_ident(typname) FROM pg_type WHERE typtype IN ('e', 'c', 'd') AND typ"
     + _IN_PUBLIC,

@@ -234,6 +234,8 @@ def info_columns(view: View) -> Iterator[Row]:
                 "is_updatable": yes(column.position in found.writable),
             }
     for table in view.catalog.tables(view.info.database_id):
+        if table.query:  # the standard has no materialized views
+            continue
         for column in visible_columns(table).values():
             field = "column_default" if column.generated is None else "generation_expression"
             yield {
