@@ -210,3 +210,7 @@ class ColumnarError(TxndbError):
 
 class ColumnarStoreError(ColumnarError):
     """DuckDB has failed in a way that leaves all of a node's copies in doubt."""
+
+
+class ColumnarMemoryError(ColumnarError):
+    """A query of DuckDB needs more memory than it could get, even though it spills."""

@@ -16,7 +16,7 @@ from typing import Any, Final
 import duckdb
 import pyarrow as pa
 
-from txndb.errors import ColumnarError, ColumnarStoreError
+from txndb.errors import ColumnarError, ColumnarMemoryError, ColumnarStoreError
 
 BATCH_ROWS: Final = 65_536
 Statement = tuple[str, Mapping[str, Any]]
@@ -114,6 +114,8 @@ class DuckConnection:
                 return pa.Table.from_batches(batches, reader.schema)
         except (duckdb.FatalException, duckdb.InternalException) as error:
             raise ColumnarStoreError(f"DuckDB has failed with {type(error).__name__}") from error
+        except duckdb.OutOfMemoryException as error:
+            raise ColumnarMemoryError("DuckDB needs more memory than query_memory_bytes") from error
         except (duckdb.Error, pa.ArrowException, OSError) as error:
             raise ColumnarError(f"DuckDB has stopped with {type(error).__name__}") from error
 

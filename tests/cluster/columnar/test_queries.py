@@ -1,6 +1,7 @@
 """Which statements read copies, on which nodes, and what happens when those cannot answer (rules V3 to V6)."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -8,7 +9,7 @@ from tests.cluster.columnar.helpers import ROWS, forced, on_columns, outcome, wi
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.columnar import dispatch
 from txndb.cluster.columnar.reads import LocalReads
-from txndb.errors import ColumnarError, SqlError
+from txndb.errors import ColumnarError, ColumnarMemoryError, SqlError
 from txndb.storage.duck import DuckConnection
 
 TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
@@ -266,3 +267,27 @@ def test_local_times_around_the_transitions_of_a_zone(zone):
     rows = world.execute(connection, f"SET timezone = '{zone}'", query)
     assert outcome(world, connection, query) == [1]
     assert world.execute(connection, "SET txndb.columnar = off", query) == rows
+
+
+def test_a_query_that_runs_out_of_memory_runs_again_alone(monkeypatch):
+    world, query, idle = with_table(started=1), DuckConnection.query, []
+    connection, workers = forced(world), world.node(1).sql.columnar.copies.workers
+    on_columns(world, connection)
+
+    def short_of_memory(*args):
+        idle.append(workers._idle.qsize())
+        if idle[-1]:
+            raise ColumnarMemoryError("no memory")
+        return query(*args)
+
+    monkeypatch.setattr(DuckConnection, "query", short_of_memory)
+    assert outcome(world, connection, TOTAL) == [1]
+    assert (idle, workers._idle.qsize()) == ([1, 0], 2)
+
+
+def test_explain_counts_the_time_of_a_part():
+    world = with_table(started=1)
+    ((text,),) = world.execute(forced(world), "EXPLAIN (ANALYZE, FORMAT JSON) SELECT stddev(v) FROM t")
+    plan = json.loads(text)[0]["Plan"]
+    assert plan["Columnar Limited By"] == "the aggregate stddev(integer) is not supported"
+    assert plan["Actual Total Time"] >= plan["Plans"][0]["Actual Total Time"] > 0

@@ -10,14 +10,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
-from txndb.errors import ColumnarError
+from txndb.errors import ColumnarError, ColumnarMemoryError
 from txndb.sql.executor.memory import Budget
 
 if TYPE_CHECKING:
     from txndb.storage.duck import DuckConnection, DuckDatabase, Statement
 
 T = TypeVar("T")
-QUERY_WORKERS: Final = 2
 INTERRUPT_EVERY_S: Final = 0.02
 
 
@@ -29,7 +28,7 @@ class DuckWorkers:
         self._database: DuckDatabase | None = None
         self._writer: IoExecutor | None = None
         self._idle: asyncio.Queue[IoExecutor] = asyncio.Queue()
-        self._starting = asyncio.Lock()
+        self._starting, self._alone = asyncio.Lock(), asyncio.Lock()
         self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
         self.used_us = 0
         """When `start` was last called."""
@@ -51,7 +50,7 @@ class DuckWorkers:
         async with self._starting:
             if self._writer is None:
                 self._writer = env.open_worker("txndb-copies")
-                for _ in range(QUERY_WORKERS):
+                for _ in range(2):
                     self._idle.put_nowait(env.open_worker("txndb-queries"))
             if self._database is None:
                 spill_bytes = min(limits.columnar_bytes, self._node.store.free_bytes // 2)
@@ -89,13 +88,31 @@ class DuckWorkers:
     async def query(
         self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int, patience_s: float | None
     ) -> Any:
-        """Run a query, if a worker becomes free in time. The query counts as a statement that uses all of its memory,
-        so that others spill sooner."""
+        """Run a query, if a worker becomes free in time. One that runs out of memory runs again alone."""
+        try:
+            return await self._query(await self._take_worker(patience_s), statement, inputs, bytes_max)
+        except ColumnarMemoryError:
+            async with self._alone:
+                other = await self._take_worker(patience_s)
+                try:
+                    return await self._query(
+                        await self._take_worker(patience_s), statement, inputs, bytes_max
+                    )
+                finally:
+                    self._idle.put_nowait(other)
+
+    async def _take_worker(self, patience_s: float | None) -> IoExecutor:
         try:
             async with asyncio.timeout(patience_s):
-                worker, budget = await self._idle.get(), self._budget
+                return await self._idle.get()
         except TimeoutError:
             raise ColumnarError("other queries keep DuckDB busy") from None
+
+    async def _query(
+        self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, Any], bytes_max: int
+    ) -> Any:
+        """The query counts as a statement that uses all of its memory, so that others spill sooner."""
+        budget = self._budget
         budget.bytes += budget.statement_bytes
 
         def release() -> None:

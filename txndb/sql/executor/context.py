@@ -46,12 +46,14 @@ class RowCounter(Protocol):
 class StatementState:
     """The state that a statement shares with its subqueries."""
 
-    __slots__ = ("block", "columnar", "rows", "takes_arrow", "triggers", "usage", "watchers")
+    __slots__ = ("block", "columnar", "columnar_us", "rows", "takes_arrow", "triggers", "usage", "watchers")
 
     block: RowCounter
     """The session's transaction, in which called functions run their statements."""
     columnar: list[int] | str
     """The nodes whose columnar copies have answered, or why none did. Only a plan that may use them sets this."""
+    columnar_us: dict[int, int]
+    """The time that each columnar part has taken before the first row, by its number."""
 
     def __init__(self) -> None:
         self.triggers: Any = None

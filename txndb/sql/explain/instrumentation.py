@@ -131,6 +131,18 @@ class Instrumentation(Builder):
             await self._executable.run(x)
         for derive in self._derivations:
             derive()
+        if isinstance(self.plan.root, ph.ColumnarChoice):
+            self._add_columnar_times(self.plan.root.columnar, x.work.columnar_us)
+
+    def _add_columnar_times(self, node: ph.Physical, spent_us: dict[int, int]) -> None:
+        """The parts have run before all operators, so their time is added to those above them."""
+        actual = self._meter(node).actual
+        extra_us = sum(
+            spent_us.get(number, 0) for number in {part.number for part in ph.columnar_parts(node)}
+        )
+        actual.startup_us, actual.total_us = actual.startup_us + extra_us, actual.total_us + extra_us
+        for below in node.inputs():
+            self._add_columnar_times(below, spent_us)
 
     def annotate(self, node: Node) -> None:
         """Add the measurements to a tree."""

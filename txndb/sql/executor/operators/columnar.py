@@ -122,9 +122,14 @@ class ColumnarChoice(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
             chosen, results, nodes = self.columnar, {}, set[int]()
+            x.work.columnar_us, began_us = {}, x.env.clock_us()
             try:
                 for part in await self.translate(x):
                     table = await part.read.run(part.sql, part.fragments)
+                    x.work.columnar_us[part.number], began_us = (
+                        (now_us := x.env.clock_us()) - began_us,
+                        now_us,
+                    )
                     results[~part.number], nodes = (
                         ArrowRows(table, part.columns),
                         nodes | part.read.nodes,
