@@ -78,7 +78,7 @@ def look_at_work(browser, cluster, home):
         shows(browser, text)
     with psycopg.connect(cluster.nodes[1].url, autocommit=True, options="-c txndb.columnar=on") as conn:
         conn.execute(f'SELECT count(*) FROM "{HOSTILE}"')
-    shows(browser, f"{HOSTILE}\t2\tready", "100%", "0.0 MB")
+    shows(browser, f"{HOSTILE}\t{cluster.nodes[1].info.node}\tready", "100%", "0.0 MB")
 
 
 def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):

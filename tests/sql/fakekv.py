@@ -147,6 +147,9 @@ class FakeSnapshot:
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         return one_by_one(self.scan, spans, options)
 
+    def snapshot_of(self, start: bytes, end: bytes) -> None:
+        """There are no columnar copies here."""
+
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         return self.kv.version_in_use >= since
 
@@ -230,6 +233,9 @@ class FakeTxn:
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         return one_by_one(self.scan, spans, options)
+
+    def snapshot_of(self, start: bytes, end: bytes) -> None:
+        """There are no columnar copies here."""
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         return self.kv.version_in_use >= since and not any(
