@@ -66,6 +66,8 @@ bench: $(STAMP)
 	$(BIN)/python bench/run.py
 	$(BIN)/python bench/realsizes.py
 	$(BIN)/python bench/placement.py
+	$(BIN)/python bench/overload.py
+	$(BIN)/python bench/overload.py --nodes 3
 	$(BIN)/python bench/catalog.py
 	$(BIN)/python bench/costs.py
 	$(BIN)/python bench/analytics.py

@@ -179,6 +179,10 @@ class DiskFullError(TxndbError, sqlstate="53100"):
     """The store has no room left for proposals; reads go on."""
 
 
+class OverloadedError(TxndbError, sqlstate="53000", retryable=True):
+    """The statement was refused before it began, because its tenant's queue at this node is full."""
+
+
 class InternalError(TxndbError, sqlstate="XX000"):
     """An internal invariant does not hold; the message says which."""
 

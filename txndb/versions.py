@@ -93,6 +93,8 @@ class Since:
     BUILT_IN_TRIGGERS: Final = 8
     """A trigger may call tsvector_update_trigger, and a column may hold its configuration as a regconfig."""
 
+    TENANTS: Final = 9
+    """Roles and databases have weights and limits, and requests to leaseholders name their tenant."""
     HALF_VECTORS: Final = 9
     """Columns and indexes of the type halfvec."""
     COLUMNAR_COPIES: Final = 9

@@ -4,7 +4,7 @@ What is checked, in README.md, docs/ and the other Markdown files of the reposit
     [text](path)              the file exists; a #fragment is a heading of it
     [`Class.method`](x.py)    the name is defined in x.py (`name`, `Class.name`, `x.name`; inherited members count)
     `txndb/a/b.py`            paths below the repository's directories exist (a trailing / or * is a directory's)
-    `txndb.a.b.name`          modules, and names in them
+    `txndb.a.b.name`          modules, and names in them; or a setting
     `module.name`             where `module` is a module's last name, and `Class.name` where `Class` is a class of ours
 """
 
@@ -14,6 +14,8 @@ import ast
 import re
 from functools import cache
 from pathlib import Path
+
+from txndb.sql.catalog.parameters import SETTINGS
 
 ROOT = Path(__file__).resolve().parents[2]
 TOPS = ("txndb", "tests", "docs", "bench", "sql", "cluster", ".ci")
@@ -144,7 +146,7 @@ def absolute(dotted: list[str]) -> bool:
 def name_is_known(token: str) -> bool:
     """False only for a dotted name that claims to be ours and is not."""
     parts = token.split(".")
-    if parts[-1] in SUFFIXES:
+    if parts[-1] in SUFFIXES or token in SETTINGS:
         return True
     if parts[0] == "txndb":
         return absolute(parts) or (

@@ -74,7 +74,7 @@ class NotSupportedError(DatabaseError):
     """The database does not support this feature."""
 
 
-RETRYABLE: Final = frozenset(("40001", "40P01", "57P03"))
+RETRYABLE: Final = frozenset(("40001", "40P01", "53000", "57P03"))
 
 _BY_CODE: Final[dict[str, type[DatabaseError]]] = {"40001": TransactionRetryError}
 _BY_CLASS: Final[dict[str, type[DatabaseError]]] = {

@@ -1,9 +1,9 @@
 """Transaction retries: `run_transaction(conn, fn)` and the decorator `transaction`.
 
 Retries use the same connection, where the server preserves the transaction's age (rule K3). So each retry is older than
-new transactions, and a finite number suffices. SQLSTATE 40001, 40P01 and 57P03 are retried, and so is a connection lost
-before COMMIT was sent, since the transaction had no effect then. A connection lost during COMMIT is not retried: the
-outcome is unknown, and the error says so (08007).
+new transactions, and a finite number suffices. SQLSTATE 40001, 40P01, 53000 and 57P03 are retried, and so is a
+connection lost before COMMIT was sent, since the transaction had no effect then. A connection lost during COMMIT is not
+retried: the outcome is unknown, and the error says so (08007).
 """
 
 from __future__ import annotations

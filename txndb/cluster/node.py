@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any
 
 import msgspec
@@ -76,6 +77,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
+from txndb.scheduler import TENANT, Job
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
@@ -84,6 +86,7 @@ from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.tracing import CALL
 from txndb.txn.upgrades import LostUpgrades
+from txndb.versions import Since
 
 _STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
 """Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""
@@ -121,6 +124,7 @@ class Node:
         """Set when the node is decommissioned. The code that runs the node then stops it gracefully."""
         self.follower_reads = FollowerReads(self)
         self.sql = SqlNode(self, self.placement, self.follower_reads)
+        self.scheduler = self.sql.services.scheduler
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.background_tasks = BackgroundTasks(self, self.placement)
         self.split_queue = self.background_tasks.split_queue
@@ -375,7 +379,9 @@ class Node:
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of this node. An unhandled error ends the node. Closing the node cancels the task,
         even one spawned after that: a task that asks for an outcome would delay the shutdown by a minute."""
-        task = asyncio.get_running_loop().create_task(work, name=name)
+        context = copy_context()
+        context.run(TENANT.set, None)  # a catalog lease must not wait for the tenant that needed it first
+        task = asyncio.get_running_loop().create_task(work, name=name, context=context)
         if self._closed:
             task.cancel()
         self._tasks[task] = None
@@ -440,7 +446,9 @@ class Node:
         """Ask another node's replica; refused at once when it is known to be unreachable."""
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
-        answer = self.calls.call(node, range_id, request, deadline_us)
+        tenant = TENANT.get()
+        share = tenant.share if tenant is not None and self.version_in_use >= Since.TENANTS else None
+        answer = self.calls.call(node, range_id, request, share)
         recorder = self.store.recorder
         if recorder is None:
             return answer
@@ -560,6 +568,23 @@ class Node:
 
     def _on_kv_request(self, sender: NodeId, item: KvRequest) -> None:
         if not self.calls.begin_serving(sender, item.number):
+            return
+        if item.share is None:
+            self._serve_request(sender, item)
+            return
+        scheduler, kind = self.scheduler, type(item.request)
+        tenant = scheduler.tenant(item.share)
+        if kind in (api.Scan, api.SnapshotScan) and not scheduler.may_run(tenant):
+            scheduler.enqueue(
+                Job(tenant, lambda: kind is api.Scan), lambda: self._serve_request(sender, item)
+            )
+        else:
+            began_us = scheduler.now_us()
+            self._serve_request(sender, item)
+            scheduler.charge(tenant, began_us)
+
+    def _serve_request(self, sender: NodeId, item: KvRequest) -> None:
+        if self._closed:
             return
         handle = (sender, item.number)
         response = self.store.handle(item.range_id, item.request, handle)
@@ -708,6 +733,7 @@ class Node:
             "txndb_nearby_reads_total": self.follower_reads.served_count,
             **self.health.metrics(),
             **self.placement.metrics(),
+            **self.scheduler.metrics(),
             **self.sql.services.statements.metrics(),
         }
 
@@ -747,6 +773,8 @@ class Node:
     def pending(self) -> list[str]:
         """List the locks, transactions and waiters still held, and any reason not to serve. Empty on an idle node."""
         found = [f"transaction {attempt.hex()}" for attempt in self.transactions]
+        if self.scheduler.waiting_count:
+            found.append("jobs that wait for admission (Q2)")
         if not self.clock.within_bound():
             found.append("a doubt of its clock (T1)")
         if self.store.full_peers or not self.store.has_room:

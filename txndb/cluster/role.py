@@ -15,6 +15,7 @@ from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Member
 from txndb.ids import NodeId
+from txndb.scheduler import Scheduler
 from txndb.txn.api import KV
 from txndb.txn.gateway import Attempt
 
@@ -44,6 +45,7 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     calls: Calls
     clock_bound: ClockBound
+    scheduler: Scheduler
     version: ClusterVersion
     live_peers: dict[NodeId, None]
     """The peers that are connected."""

@@ -158,7 +158,8 @@ class SqlNode:
             return
         self._collecting = True
         try:
-            await collect_garbage(self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
+            work = partial(collect_garbage, self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
+            await self.services.scheduler.in_background(work)
             await migrate_definitions(self.services, self._node.env.event)
         except (RetryError, UnavailableError) as error:
             self._node.env.event(f"collecting dropped tables waits: {error.message}")
@@ -181,6 +182,8 @@ class SqlNode:
         self.notifier.on_time()
         self.activity_collector.on_time()
         self.tracer.on_time()
+        self.services.sessions.update_tenants(self.leases.current_catalog())
+        self.services.scheduler.forget_tenants(self.services.sessions.tenants)
         if self._started:
             self.statistics.on_time()
             self.columnar.on_time()

@@ -26,7 +26,7 @@ class StatisticsPeers:
         self._node, self._services = node, services
         target = int(Settings(services.settings).get("default_statistics_target"))
         self.refresher = Refresher(
-            services.statistics, node, node.env.time.monotonic_us, node.env.event, target
+            services.statistics, node, node.env.time.monotonic_us, node.env.event, target, services.scheduler
         )
         self._untold: dict[NodeId, None] = {}
         """The members that have not acknowledged the news of the last store."""

@@ -560,11 +560,11 @@ class LockTable:
             again = False
             for waiter in self.queue:
                 key, end, _ = waiter.items[0]
+                holder = exclusive.get(key) if end is None else None
                 if (
-                    waiter.grace_us
-                    and end is None
-                    and key in exclusive
-                    and exclusive[key] is not waiter.entry
+                    holder is not None
+                    and holder is not waiter.entry
+                    and (waiter.grace_us or (holder.age < waiter.order and len(waiter.items) == 1))
                 ):
                     continue  # the queue of a hot row costs no more than this
                 before = len(self.wounded)

@@ -26,6 +26,7 @@ import click
 import msgspec
 
 from txndb.sim.options import LATE_WRITE, SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.overload import overloaded
 from txndb.sim.run import Request, commit, run_seed
 from txndb.sim.world import Report
 
@@ -42,6 +43,7 @@ DEPOSED: Final = (
 FALLS: Final = (*DEPOSED, *POWER, "kill", "kill_leader", "stall", "long_stall", "lose", "transfer")
 """Faults that cause leader changes."""
 BEYOND: Final = ("clock_jump",)
+OVERLOAD: Final = ("overload",)
 SPLIT: Final = ("split", "split_prepared", "split_writing")
 LOCKING: Final = ("append", "rw", "bank", "counter", "cycle", "g2", "monotonic")
 """Workloads that read what they then write."""
@@ -66,6 +68,7 @@ class Canary(msgspec.Struct, frozen=True):
     def may_show(self, options: WorldOptions) -> bool:
         """Return whether a run with these options can exercise the rule."""
         drawn = {*options.fault_kinds, *options.database_kinds, *options.churn_kinds}
+        drawn.update(OVERLOAD if overloaded(options.seed) else ())
         return (
             (not self.faults or not drawn.isdisjoint(self.faults))
             and (not self.workloads or not {options.workload, *drawn}.isdisjoint(self.workloads))
@@ -110,6 +113,11 @@ CANARIES: Final = tuple(
         ("B3", "a member that fails leaves its writes in the batch", (), ("batches",)),
         ("B4", "a member is cancelled, and its batch still commits its writes", (), ("batches",)),
         ("B4-catalog", "DDL does not know what the members of a batch use", (), ("batches",)),
+        ("Q1", "all waiting jobs start in one turn of the loop", OVERLOAD),
+        ("Q2", "a statement keeps others out while it waits for a lock", (), LOCKING),
+        ("Q3", "a statement is refused after it has run", OVERLOAD),
+        ("Q4", "any statement may be refused", OVERLOAD),
+        ("Q5", "a tenant is served until its queue is empty", OVERLOAD),
         ("S1", "a snapshot neither raises read_ts nor waits for committing writers"),
         ("V2", "a columnar copy misses what is written while it is built", (), ("analytics",)),
         ("V3", "a read index does not wait for committing writers", (), ("analytics",)),
@@ -234,6 +242,7 @@ def catcher(request: Request, report: Report) -> str:
         ("leases: ", "exclusion of leases"),
         ("promises: ", "promises of leaseholders"),
         ("placement: ", "rules of placement"),
+        ("admission: ", "rules of admission"),
         ("log matching", "Raft's log matching"),
         ("replicas of range", "replica comparison"),
         ("not within", "progress"),

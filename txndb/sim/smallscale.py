@@ -12,6 +12,7 @@ from txndb.cluster.columnar import copies, copy
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
+from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.commands import concurrent_index
@@ -62,7 +63,8 @@ def scaled(seed: int) -> Iterator[None]:
     pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
     suspicious = SUSPICIOUS if seed % SUSPICIOUS_ONE_IN == 2 else ()
     slow = SLOW_LEASES if seed % SLOW_LEASES_ONE_IN == 5 else ()
-    undo = [variant.put() for variant in (*small, *pages, *suspicious, *slow, *(PIECES if seed % 2 else ()))]
+    pieces = PIECES if seed % 2 else ()
+    undo = [variant.put() for variant in (*small, *pages, *suspicious, *slow, *pieces, *overloaded(seed))]
     try:
         yield
     finally:

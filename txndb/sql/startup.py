@@ -20,8 +20,9 @@ from txndb.sql.session.block import Block, reading
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import GUARDED, ROLE, Settings
+from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_setting
 from txndb.sql.session.temporary import left_behind
+from txndb.sql.session.tenants import assign_tenant
 from txndb.versions import Since
 
 
@@ -50,6 +51,7 @@ async def open_session(
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, found, options or {})
+    assign_tenant(context, context.functions.catalog)
     context.take_settings()
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)
@@ -91,6 +93,7 @@ def _apply_defaults(
             settings.defaults[one.name] = settings.check(one.name, one.value)
     for name, value in options.items():
         if name.lower() in GUARDED:
+            must_be_session_setting(name.lower())
             settings.permit(name.lower(), value)
         settings.defaults[name.lower()] = settings.check(name, value)
 

@@ -10,11 +10,13 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from txndb.errors import TxndbError
 from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api
+from txndb.scheduler import for_same_tenant
 from txndb.txn.api import KeyValue
 from txndb.txn.gateway import Gateway
 
@@ -32,7 +34,7 @@ async def read_ahead(gateway: Gateway, read: ReadPage, start: bytes, end: bytes)
     tasks: deque[tuple[asyncio.Task[Any], bytes]] = deque()
 
     def begin(low: bytes, high: bytes) -> tuple[asyncio.Task[Any], bytes]:
-        return gateway.spawn(_some_pages(read, low, high), "read ahead"), high
+        return gateway.spawn(for_same_tenant(partial(_some_pages, read, low, high)), "read ahead"), high
 
     sender, planned = gateway.sender, start
     while start < end:

@@ -20,7 +20,8 @@ Rules for a client (pinned by `tests/sim/test_clients.py`):
    `perform` raised `RefusedError` or `GaveUpError`.
 3. `info` otherwise: the connection broke or timed out while a COMMIT, or a single statement that writes, was under way.
    The process number is then never used again.
-4. A transaction that loses (40001) is replayed on the same connection, from BEGIN on; so is a single statement.
+4. A transaction that loses (40001) or is refused for overload (53000) is replayed on the same connection, from BEGIN
+   on; so is a single statement.
 """
 
 from __future__ import annotations

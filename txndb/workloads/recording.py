@@ -19,7 +19,14 @@ from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
 from txndb.checkers.history import History
-from txndb.errors import FeatureNotSupportedError, OutcomeUnknownError, RetryError, SqlError, TxndbError
+from txndb.errors import (
+    FeatureNotSupportedError,
+    OutcomeUnknownError,
+    OverloadedError,
+    RetryError,
+    SqlError,
+    TxndbError,
+)
 from txndb.workloads.api import ConnectionLostError, GaveUpError, QueryResult, RefusedError
 
 T = TypeVar("T")
@@ -121,9 +128,9 @@ class RecordingClient(ABC):
                     self._commit_sent = False
                     raise GaveUpError("COMMIT rolled back")
                 return result
-            except RetryError:
+            except (RetryError, OverloadedError) as error:
                 self._commit_sent = False
-                self._count("retry")
+                self._count("retry" if isinstance(error, RetryError) else "overloaded")
                 if connection.in_transaction:
                     await connection.execute("ROLLBACK")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))
@@ -142,9 +149,9 @@ class RecordingClient(ABC):
                 connection = await self._connected()
                 self._commit_sent = writes
                 return await connection.execute(sql, params)
-            except RetryError:
+            except (RetryError, OverloadedError) as error:
                 self._commit_sent = False
-                self._count("retry")
+                self._count("retry" if isinstance(error, RetryError) else "overloaded")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))
         raise GaveUpError(f"{_ATTEMPTS_MAX} attempts lost")
 

@@ -128,7 +128,7 @@ class NodeCopies:
         await copy.create()
         while not copy.is_built:
             async with self._one_build:
-                await copy.build_more()
+                await self._services.scheduler.in_background(copy.build_more)
             if copy.should_fold:
                 await copy.fold()
             self._check_room(copy)

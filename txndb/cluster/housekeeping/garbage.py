@@ -38,6 +38,8 @@ from txndb.versions import Since
 
 PAUSE_S: Final = 0.05
 """The pause between two batches."""
+OVERLOADED_PAUSE_S: Final = 0.2
+"""The same on an overloaded node. It still lets a range lose 5,000 versions a second."""
 PIECE_S: Final = 10.0
 """How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
 HOLDS_S: Final = 2.0
@@ -170,7 +172,7 @@ class GarbageCollector:
                     if replica.state is not None:
                         replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
                 return
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(OVERLOADED_PAUSE_S if self._node.scheduler.is_overloaded else PAUSE_S)
             command = msgspec.structs.replace(command, start=effect.resume)
             if isinstance(command, OutcomeGcCommand):
                 command = msgspec.structs.replace(command, after=effect.resume_after)

@@ -17,6 +17,7 @@ from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId
 from txndb.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
 from txndb.ranges import api
+from txndb.scheduler import Share
 
 RESEND_US = 700_000
 GIVE_UP_US = 2_000_000
@@ -99,12 +100,12 @@ class Calls:
     # -- our calls -----------------------------------------------------------------------------------------
 
     async def call(
-        self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
+        self, node: NodeId, range_id: RangeId, request: api.Request, share: Share | None
     ) -> tuple[api.Response, bool]:
         """Ask a node; (answer, whether it was sent more than once). Raises `UnavailableError`."""
         self._number += 1
         number = self._number
-        item = KvRequest(number, range_id, request)
+        item = KvRequest(number, range_id, request, share)
         call = PendingCall(node, item, self._loop.create_future(), self._time.monotonic_us())
         self._pending[number] = call
         self.send(node, item)

@@ -16,6 +16,7 @@ from txndb.ids import AttemptId, NodeId, RangeId
 from txndb.raft.types import NATURAL, AnyMessage
 from txndb.ranges.api import Probe, Request, Response
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.scheduler import Share
 
 _NODE = msgspec.Meta(ge=0, lt=1 << 32)
 
@@ -33,6 +34,8 @@ class KvRequest(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     number: int
     range_id: RangeId
     request: Request
+    share: Share | None = None
+    """The tenant that the leaseholder charges. The node's own requests have none, and never wait for admission."""
 
 
 class KvResponse(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from txndb.sim.broken import (
+    admission,
     batching,
     catalog,
     columnar,
@@ -30,7 +31,20 @@ from txndb.sim.broken import (
 )
 from txndb.sim.broken.variants import Variant
 
-_PARTS: Final = (raft, raftlog, stores, ranges, txn, catalog, sql, batching, columnar, wires, placement)
+_PARTS: Final = (
+    raft,
+    raftlog,
+    stores,
+    ranges,
+    txn,
+    catalog,
+    sql,
+    batching,
+    admission,
+    columnar,
+    wires,
+    placement,
+)
 BROKEN: Final[dict[str, list[Variant]]] = {}
 """For each rule, the replacements that switch it off."""
 

@@ -75,6 +75,8 @@ class SessionState(msgspec.Struct, kw_only=True):
     """The number of the session's outstanding lock request."""
     defining: bool = False
     """Whether the session is committing DDL, which may wait for any older transaction (rule D2)."""
+    is_queued: bool = False
+    """Whether its statement waits for admission."""
     snapshots: dict[str, int] = {}
     """The timestamps of the snapshots that its transaction has exported, by their identifiers. One that it has
     imported is under ""."""

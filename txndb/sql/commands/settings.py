@@ -21,8 +21,16 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import AUTHORIZATION, GUARDED, ROLE, display_name, warn_if_misleading
+from txndb.sql.session.settings import (
+    AUTHORIZATION,
+    GUARDED,
+    ROLE,
+    TENANT_SETTINGS,
+    display_name,
+    warn_if_misleading,
+)
 from txndb.sql.types.text.strings import quote_ident
+from txndb.versions import Since
 
 
 async def set_setting(
@@ -83,7 +91,8 @@ async def show_setting(
 async def alter_settings(
     session: Session, node: ast.AlterSettings, source: Source, _p: Any, block: Block | None
 ) -> Result:
-    """ALTER DATABASE or ROLE … SET or RESET, which affects the sessions that begin afterwards."""
+    """ALTER DATABASE or ROLE … SET or RESET. It affects the sessions that begin afterwards, and a tenant's
+    settings affect all."""
     tag = "ALTER DATABASE" if node.role is None else "ALTER ROLE"
     name = node.change.name
     value = _set_value(node.change) if isinstance(node.change, ast.SetParameter) else None
@@ -101,6 +110,8 @@ async def alter_settings(
             if s.role_id != role_id or (s.name != name.lower() if name else s.name in fixed)
         ]
         if name is not None and value is not None:
+            if name.lower() in TENANT_SETTINGS:
+                c.needs("weights and limits of tenants", node.pos, Since.TENANTS)
             session.context.settings.check(name, value)
             warn_if_misleading(name, value, session.context.locks.warn)
             kept.append(Setting(name.lower(), value, role_id))

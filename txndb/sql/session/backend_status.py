@@ -7,10 +7,13 @@ from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
 from txndb.ids import physical_us
+from txndb.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.block import Block
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.redaction import for_log
+from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
@@ -41,6 +44,14 @@ class BackendStatus:
         """The id of the login role."""
         return self._context.identity.login.id
 
+    @property
+    def tenant(self) -> Tenant:
+        return self._context.job.tenant
+
+    def update_tenant(self, catalog: Catalog) -> None:
+        """Apply the weights and limits of a new catalog."""
+        assign_tenant(self._context, catalog)
+
     def _block(self) -> Block | None:
         block = self._transactions.current or cast(Block | None, self._context.info.running)
         return block if block is not None and (block.lease or block is self._transactions.current) else None
@@ -67,6 +78,7 @@ class BackendStatus:
             wants=self._context.locks.wanted,
             progress=info.progress,
             copying=info.copying,
+            is_queued=self._context.job.queue is not None,
             snapshots=self.shared_snapshots(),
         )
         if block is not None and (txn := block.txn) is not None:

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from txndb.ids import physical_us
+from txndb.scheduler import Job
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
@@ -47,6 +48,8 @@ class SessionContext:
         self.services = services
         self.info = info
         self.settings = settings
+        self.job = Job(services.scheduler.background)
+        """The session's place in the scheduler. `tenants.assign_tenant` gives it its tenant."""
         self.sequences = SequenceState(services.sequences, info)
         self.locks = info.locks = AdvisoryLocks(
             services.locks, services.notifications, info, lambda: self.waits.lock_us

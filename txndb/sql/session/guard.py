@@ -1,4 +1,4 @@
-"""Cancellation and timeouts for a session's statements. A commit that was sent is never interrupted.
+"""Admission, cancellation and timeouts for a session's statements. A commit that was sent is never interrupted.
 
 One statement runs at a time, in the caller's task. To interrupt it, the guard records the reason and cancels the task,
 then raises the reason in place of the cancellation. A separate commit inside a statement, such as a sequence
@@ -10,6 +10,8 @@ Invariants:
 2. A reason that ends the session leaves no transaction behind.
 3. A cancel ends the statement that it was meant for, or none. It also applies between two chunks of a COPY, and between
    two statements of a query string.
+4. A statement is refused only before its first step (rule Q3), and only if it is the first query or DML of its
+   transaction (rule Q4).
 """
 
 from __future__ import annotations
@@ -18,7 +20,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from txndb.errors import QueryCanceledError, SessionTimeoutError, TxndbError
+from txndb.errors import OverloadedError, QueryCanceledError, SessionTimeoutError, TxndbError
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 
@@ -32,6 +36,8 @@ class Guard:
     def __init__(self, transactions: Transactions) -> None:
         self._transactions = transactions
         self._context = transactions.context
+        self._scheduler, self._job = self._context.services.scheduler, self._context.job
+        self._job.holds_locks = transactions.holds_locks
         self._task: asyncio.Task[Any] | None = None
         self._cancelled: TxndbError | None = None
         """The reason for interrupting the running statement."""
@@ -78,13 +84,21 @@ class Guard:
             self._batched_timer.cancel()
             self._batched_timer = None
 
-    async def run(self, work: Awaitable[T], since_s: float = 0.0, *, goes_on: bool = False) -> T:
-        """Run a statement so that `cancel` and the timeouts can end it. When a statement continues, `since_s` is its
-        start in loop time. `goes_on` means that it is not the first statement of its query string."""
+    async def run(
+        self, work: Awaitable[T], since_s: float = 0.0, *, goes_on: bool = False, new: Source | None = None
+    ) -> T:
+        """Run a statement in its tenant's turn, so that `cancel` and the timeouts can end it. When a statement
+        continues, `since_s` is its start in loop time. `goes_on` means that it is not the first statement of its query
+        string. `new` is the statement that `work` begins, which may be refused."""
         late, self._late = self._late, None
         if not (since_s or goes_on):
             late, self.began_us = None, self._wall_us()
-        if (late := self._end or late) is not None:
+        late = self._end or late
+        must_wait = not self._scheduler.may_run(self._job.tenant)
+        if must_wait and new is not None and late is None:
+            must_wait = not self._is_one_of(new, TRANSACTION_CONTROL)
+            late = self._refusal(new)
+        if late is not None:
             getattr(work, "close", lambda: None)()  # it will never be awaited
             raise await self._transactions.failed(late)
         task = self._task = asyncio.current_task()
@@ -101,7 +115,7 @@ class Guard:
                 if since_s and bound[0] <= 0:  # this part could finish before the timer fires
                     self.interrupt(bound[1])
         try:
-            return await work
+            return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.withhold(failure)
             raise
@@ -120,6 +134,30 @@ class Guard:
             self.ended_us = self._wall_us()
             if timer is not None:
                 timer.cancel()
+
+    def _refusal(self, source: Source) -> OverloadedError | None:
+        """Return the error for a statement that its tenant's queue has no room for."""
+        if not (self._scheduler.is_full(self._job.tenant) and self._may_refuse(source)):
+            return None
+        self._scheduler.refused_count += 1
+        return OverloadedError(
+            "the node is overloaded, and the statement was not started",
+            detail="Its queue has reached txndb.max_queue_length or txndb.max_queue_delay.",
+            hint="Retry the transaction after a pause, or run fewer statements at once.",
+        )
+
+    def _may_refuse(self, source: Source) -> bool:
+        """Whether a statement is the first query or DML of its transaction. Others always wait: a client may send
+        BEGIN or SET together with the next statement, which must not run without them."""
+        block = self._transactions.current
+        if self._job.holds_locks() or (block is not None and (block.started or block.failed)):
+            return False
+        return self._context.services.plans.get(source.text) is not None or self._is_one_of(source, PLANNED)
+
+    def _is_one_of(self, source: Source, kinds: tuple[type, ...]) -> bool:
+        """Test a statement's kind, if it has been parsed before."""
+        parsed = self._context.services.syntax.get(source.text)
+        return isinstance(source.node or (parsed[0] if parsed else None), kinds)
 
     def running_timeout(self, since_s: float = 0.0) -> Bound | None:
         """Return the time left and the timeout error for a statement that began at loop time `since_s` (0: now)."""

@@ -9,8 +9,10 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError, sql_error
+from txndb.scheduler import Tenant
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, ClusterSessions
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT4, INT8, array_of
@@ -28,6 +30,13 @@ class RegisteredSession(Protocol):
     @property
     def role_id(self) -> int:
         """The id of the login role."""
+
+    @property
+    def tenant(self) -> Tenant:
+        """The tenant that its statements are charged to."""
+
+    def update_tenant(self, catalog: Catalog) -> None:
+        """Apply the weights and limits of a new catalog."""
 
     def state(self) -> SessionState:
         """Report the session's current activity."""
@@ -62,6 +71,17 @@ class Sessions:
         self.here: dict[RegisteredSession, None] = {}
         self.peers: Peers | None = None
         self._waiting: dict[RegisteredSession, tuple[bytes, int]] = {}
+        self._tenants_version = 0
+
+    def update_tenants(self, catalog: Catalog | None) -> None:
+        """Apply the weights and limits of the node's catalog to all sessions, if it has changed."""
+        if catalog is not None and catalog.version != self._tenants_version:
+            self._tenants_version = catalog.version
+            for one in self.here:
+                one.update_tenant(catalog.tracking(None))
+
+    def tenants(self) -> list[Tenant]:
+        return [one.tenant for one in self.here]
 
     def states(self) -> list[SessionState]:
         """Return the states of this node's sessions."""

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, Protocol
 
 from txndb.errors import FeatureNotSupportedError
+from txndb.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.leases import CatalogLeases
@@ -203,6 +204,7 @@ class SqlServices:
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
+        self.scheduler = Scheduler(monotonic_us or int)
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()

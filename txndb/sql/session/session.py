@@ -5,7 +5,7 @@
 | `SessionContext` | settings, user, time, sequences |
 | `PreparedStatements`, `OpenQueries` | prepared statements; portals and cursors |
 | `Transactions` | the transaction that statements run in, what begins and ends with it |
-| `Guard` | the running statement, for a cancel or a timeout to end it |
+| `Guard` | the running statement: its admission, and the cancel or timeout that ends it |
 | `Submitter` | the statement that is in a batch with those of other sessions |
 | `BackendStatus` | what other sessions see of it |
 | `Planner`, `QueryRunner` | no state: they plan and run queries and DML using the other parts |
@@ -186,7 +186,7 @@ class Session:
         source = make_source(self.services, sql, lift=not params)
         if self._submitter.accepts(source) and (result := await self._submitter.run(params)):
             return result
-        return await self._guarded(self._run(source, params))
+        return await self._guarded(self._run(source, params), source)
 
     def can_batch(self, prepared_name: str) -> bool:
         """Whether a prepared statement may run in a batch. If so, `submit` starts it."""
@@ -238,7 +238,7 @@ class Session:
         queries.close_portal("")
         result = None
         try:
-            result = await self.guard.run(self._run(prepared.source, params))
+            result = await self.guard.run(self._run(prepared.source, params), new=prepared.source)
             return result
         finally:
             if self.transactions.current is not None:
@@ -255,12 +255,14 @@ class Session:
         if not self._is_step_of_block(source):
             return None
         self.backend_status.query = sql
-        return self.guard.run(self._run(source, ()))
+        return self.guard.run(self._run(source, ()), new=source)
 
-    def _guarded(self, work: Coroutine[Any, Any, Result], since_s: float = 0.0) -> Awaitable[Result]:
+    def _guarded(
+        self, work: Coroutine[Any, Any, Result], source: Source, since_s: float = 0.0
+    ) -> Awaitable[Result]:
         """Run a statement that may have been in a batch before."""
         if self._submitter.left is None:
-            return self.guard.run(work, since_s)
+            return self.guard.run(work, since_s, new=source)
         return self._submitter.run_alone(work)
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
@@ -348,7 +350,7 @@ class Session:
                 since_s = asyncio.get_running_loop().time()
                 source, statements = await self.guard.run(interruptible(partial(self._parse_simple, sql)))
             if statements is None or len(statements) == 1:
-                yield await self._guarded(self._last(source), since_s)
+                yield await self._guarded(self._last(source), source, since_s)
             elif statements:
                 async for result in self._script(sql, statements, since_s):
                     yield result
@@ -392,7 +394,8 @@ class Session:
             if self.transactions.current is None and not control:
                 self.transactions.open_implicit()
             turn = self._in_turn(source, last=node is statements[-1])
-            yield await self.guard.run(turn, since_s, goes_on=node is not statements[0])
+            is_first = node is statements[0]
+            yield await self.guard.run(turn, since_s, goes_on=not is_first, new=source if is_first else None)
             since_s = 0.0
 
     async def _in_turn(self, source: Source, *, last: bool) -> Result:
@@ -506,7 +509,8 @@ class Session:
         if found is None:
             raise sql_error("34000", f'portal "{portal}" does not exist')
         self.backend_status.query = found.prepared.source.text
-        return await self._guarded(self._run_portal(found, max_rows, final))
+        work = self._run_portal(found, max_rows, final)
+        return await (self.guard.run(work) if found.readable else self._guarded(work, found.prepared.source))
 
     async def _run_cursor(self, name: str, max_rows: int) -> Result:
         if self.status == "E":

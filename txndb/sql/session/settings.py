@@ -101,6 +101,15 @@ ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
 GUARDED: Final = (ROLE, AUTHORIZATION, *(key for key, one in SETTINGS.items() if "superuser" in one.context))
 """The parameters that need a permission check."""
+TENANT_SETTINGS: Final = tuple(key for key, one in SETTINGS.items() if "tenant" in one.context)
+"""The weights and limits of roles and databases (`tenants`)."""
+
+
+def must_be_session_setting(key: str) -> None:
+    """Raise 55P02 for a setting that all sessions of a tenant share."""
+    if key in TENANT_SETTINGS:
+        hint = "A superuser sets it with ALTER ROLE or ALTER DATABASE."
+        raise sql_error("55P02", f'parameter "{key}" cannot be set for a session', hint=hint)
 
 
 def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]) -> None:
@@ -175,6 +184,7 @@ class Settings:
         """Set, or with None reset to the default."""
         key = name.lower()
         if key in GUARDED:
+            must_be_session_setting(key)
             self.permit(key, value)
         if value is None:
             _changeable(name)

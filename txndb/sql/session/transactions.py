@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from traceback import clear_frames
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from txndb.errors import InternalError, RetryError, TxndbError
 from txndb.ids import Timestamp
@@ -62,6 +62,13 @@ class Transactions:
         """Whether the deciding commit request was sent. Nothing cancels the commit after that, because the client must
         learn the recorded outcome (rule M7)."""
         return self._committing is not None and self._committing.is_sealed
+
+    def holds_locks(self) -> bool:
+        """Whether the session has advisory locks, or a transaction that has begun to take row locks."""
+        block = self.current or self._committing or cast(Block | None, self.context.info.running)
+        if block is not None and block.txn is not None and block.lease is not None:
+            return True
+        return self.context.locks.advisory_lease is not None
 
     # --- beginning
 

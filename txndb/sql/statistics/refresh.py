@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple, Protocol
 
 from txndb.errors import TxndbError
+from txndb.scheduler import Scheduler
 from txndb.sql.catalog.descriptors import TableDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -70,11 +71,13 @@ class Refresher:
         monotonic_us: Callable[[], int],
         log: Callable[[str], None],
         target: int,
+        scheduler: Scheduler,
     ) -> None:
         self.is_behind = True
         """Whether another node may have stored statistics that this one lacks."""
         self._service, self._cache = service, service.cache
         self._host, self._now_us, self._log, self._target = host, monotonic_us, log, target
+        self._scheduler = scheduler
         self._running = self._was_shared = self._has_started = False
         self._retry_us = self._catalog_version = 0
         self._credit_us, self._credited_us = float(CREDIT_US_MAX), monotonic_us()
@@ -158,7 +161,7 @@ class Refresher:
     async def _examine_within_budget(self, table_id: int) -> None:
         began_us = self._now_us()
         try:
-            await self._examine(table_id)
+            await self._scheduler.in_background(lambda: self._examine(table_id))
         except Exception as error:  # noqa: BLE001 - statistics are no reason to stop the node
             self._log(f"refreshing the statistics of table {table_id} has failed: {type(error).__name__}")
             # The time may have gone into waiting for one range, so only this table pays for it.

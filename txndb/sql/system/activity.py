@@ -38,6 +38,8 @@ def pg_stat_activity(view: View) -> Iterator[Row]:
         wait: tuple[str | None, str | None] = (None, None)
         if one.state != "active":
             wait = ("Client", "ClientRead")
+        elif one.is_queued:
+            wait = ("LWLock", "Admission")
         elif blocking[one.process_id]:
             wait = ("Lock", "tuple" if one.wants is None else "advisory")
         address, port = one.client or (None, -1)

@@ -89,6 +89,7 @@ class Member:
         """The age of its first transaction, which later ones keep (rule K3)."""
         self.attempts = 0
         self.interruption: TxndbError | None = None
+        self.wanted: Sequence[bytes] | None = None
         self.mode = Lock.NONE
         """The lock that the `wanted` keys need. In a statement that writes, NONE asks for a current value."""
         self._coroutine: Coroutine[Any, Any, tuple[int, Rows]] | None = None
@@ -111,7 +112,7 @@ class Member:
         try:
             x.params = found.parameters(self.source.values(found, self._params, context.env))
         except Exception as error:  # noqa: BLE001 - it concerns this member only
-            self.wanted: Sequence[bytes] | None = None
+            self.wanted = None
             self.error = error
             return
         self._coroutine = found.run_without_waiting(x)

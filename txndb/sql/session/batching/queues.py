@@ -1,5 +1,5 @@
-"""The queues in which statements gather: one for the reads and one for the writes of each range, and one for each row
-whose lock is contended.
+"""The queues in which statements gather. A tenant has one for the reads and one for the writes of each range, and one
+for each row whose lock is contended.
 
 A queue has one batch in flight, and the statements that arrive meanwhile form the next. So batches grow with the load,
 and a lone client never waits.
@@ -11,11 +11,14 @@ import asyncio
 from collections.abc import Hashable
 from typing import Final
 
+from txndb.scheduler import Job, Tenant
 from txndb.sql.session.batching.batch import ReadBatch, WriteBatch
 from txndb.sql.session.batching.member import Member
 from txndb.sql.session.services import SqlServices
 
 MEMBERS_MAX: Final = 128
+SHARED_MEMBERS_MAX: Final = 16
+"""Batches are smaller while several tenants are active, because a step of a batch delays all of them."""
 GATHER_S: Final = 0.001
 """After a write batch of several clients, the next one waits this long at most for those clients to come back."""
 SLOW_S: Final = 0.02
@@ -27,20 +30,23 @@ PATIENCE_S: Final = 0.5
 def enqueue(services: SqlServices, member: Member) -> None:
     """Put a member that has started into the queue of its first key."""
     key = member.wanted[0] if member.wanted else next(iter(member.writes), b"")
-    queues = services.batch_queues
-    if member.executable.read_only:
-        name: Hashable = services.kv.range_id_of(key)
+    queues, tenant, writes = services.batch_queues, member.context.job.tenant, not member.executable.read_only
+    if not writes:
+        name: Hashable = tenant, services.kv.range_id_of(key)
     else:
-        name = key, member.no_wound
+        name = tenant, key, member.no_wound
         if name not in queues or member.context.waits.lock_us:
-            name = services.kv.range_id_of(key), member.no_wound
-    (queues.get(name) or BatchQueue(services, name, writes=not member.executable.read_only)).add(member)
+            name = tenant, services.kv.range_id_of(key), member.no_wound
+    (queues.get(name) or BatchQueue(tenant, services, name, writes=writes)).add(member)
 
 
 class BatchQueue:
     """The statements that wait for the next batch. A queue is registered under its name while it is in use."""
 
-    def __init__(self, services: SqlServices, name: Hashable, *, writes: bool, busy_key: bytes = b"") -> None:
+    def __init__(
+        self, tenant: Tenant, services: SqlServices, name: Hashable, *, writes: bool, busy_key: bytes = b""
+    ) -> None:
+        self._tenant = tenant
         self.services = services
         self.busy_key = busy_key
         self._name = name
@@ -64,7 +70,8 @@ class BatchQueue:
         if member.interruption is not None or member.context.waits.lock_us:
             member.on_end(member, False)
         else:
-            BatchQueue(self.services, (key, member.no_wound), writes=True, busy_key=key).add(member)
+            name = self._tenant, key, member.no_wound
+            BatchQueue(self._tenant, self.services, name, writes=True, busy_key=key).add(member)
 
     def interrupt(self, member: Member) -> None:
         self._waiting.remove(member)
@@ -81,7 +88,9 @@ class BatchQueue:
             del self.services.batch_queues[self._name]
 
     async def _run_batch(self) -> None:
-        members, self._waiting = self._waiting[:MEMBERS_MAX], self._waiting[MEMBERS_MAX:]
+        scheduler = self.services.scheduler
+        size = SHARED_MEMBERS_MAX if scheduler.is_shared and not self.busy_key else MEMBERS_MAX
+        members, self._waiting = self._waiting[:size], self._waiting[size:]
         if not members:
             self._start_next()
             return
@@ -92,7 +101,7 @@ class BatchQueue:
         def check() -> None:
             nonlocal timer, holds_queue, checks
             checks += 1
-            timer = self._loop.call_later(SLOW_S, check)
+            timer = self._loop.call_later(SLOW_S, check)  # noqa: F821 - it is deleted after the last call
             is_overdue = checks * SLOW_S >= PATIENCE_S
             if is_overdue or batch.is_interrupted:
                 batch.stop(gives_up=is_overdue)
@@ -102,12 +111,13 @@ class BatchQueue:
 
         timer = self._loop.call_later(SLOW_S, check)
         try:
-            answered = await batch.run()
+            answered = await scheduler.run(Job(self._tenant, lambda: True), batch.run(), waits=False)
         finally:
             timer.cancel()
+            del check  # It refers to itself, and collecting such cycles would pause a busy node every second.
         if not holds_queue:
             return
-        expected = min(answered + len(self._waiting), MEMBERS_MAX)
+        expected = min(answered + len(self._waiting), size)
         if self._writes and expected > max(1, len(self._waiting)):
             self._is_busy, self._expected = False, expected
             self._gathering = self._loop.call_later(GATHER_S, self._start_next)

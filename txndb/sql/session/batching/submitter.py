@@ -67,9 +67,22 @@ class Submitter:
 
     def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
         """Start the accepted statement, or return False if it has to run alone after all."""
+        scheduler, job = self._services.scheduler, self._context.job
+        may_run = scheduler.may_run(job.tenant)
+        if not may_run and scheduler.is_full(job.tenant):
+            return False  # the guard refuses it
         self._guard.begin_batched(self._interrupt)
         self._on_done = on_done
         member = self._member = Member(self._context, *self._accepted, params, self._on_end)
+        if not may_run:
+            scheduler.enqueue(job, self._start_in_turn)
+            return True
+        began_us = scheduler.now_us()
+        is_started = self._start(member)
+        scheduler.charge(job.tenant, began_us)
+        return is_started
+
+    def _start(self, member: Member) -> bool:
         member.start()
         if member.error is not None:  # it needs no batch to fail
             self._leave(member)
@@ -77,11 +90,22 @@ class Submitter:
         enqueue(self._services, member)
         return True
 
+    def _start_in_turn(self) -> None:
+        assert self._member is not None
+        if not self._start(self._member):
+            self._on_done(None)
+
     def _interrupt(self, error: TxndbError) -> None:
         member = self._member
-        if member is not None and member.holder is not None and member.interruption is None:
+        if member is None or member.interruption is not None:
+            return
+        if member.holder is not None:
             member.interruption = error
             member.holder.interrupt(member)
+        elif self._context.job.queue is not None:
+            self._context.job.withdraw()
+            member.interruption = error
+            self._on_end(member, False)
 
     def _leave(self, member: Member) -> None:
         member.undo()
@@ -89,6 +113,7 @@ class Submitter:
         self._guard.end_batched()
 
     def _on_end(self, member: Member, stands: bool) -> None:
+        member.holder = None
         if self._ended is not None and not self._ended.done():
             self._ended.set_result(None)
         error = member.error if stands else member.interruption

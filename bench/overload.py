@@ -1,0 +1,183 @@
+"""Overload and fair shares: throughput at rising client counts, and a quiet tenant's latency beside a greedy one.
+
+Clients are pgbench with prepared statements, spread evenly over the nodes. The quiet tenant has one connection, and its
+latency is that of each transaction, without the time by which pgbench was late in starting it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+from statistics import mean, median
+from urllib.request import urlopen
+
+from peer import program
+from transactions import PGBENCH, Workload, execute, finish, load, settle, start
+
+from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+
+CLIENTS = (6, 18, 63, 200, 600)
+GREEDY_CLIENTS = 200
+QUIET_PER_SECOND = 100
+PEAK_SHARE_MIN = 0.9
+P99_FACTOR_MAX = 3
+SUM = "SELECT sum(abalance) FROM pgbench_accounts WHERE aid BETWEEN :k AND :k + {};\n"
+WORKLOADS = {name: PGBENCH[name] for name in ("select", "update", "tpcb")} | {
+    "range": Workload("sum of 100 rows", "\\set k random(1, 190000)\n" + SUM.format(99)),
+    "scan": Workload("sum of 10,000 rows", "\\set k random(1, 190000)\n" + SUM.format(9999)),
+}
+PAIRS = (
+    "select:select",
+    "select:range",
+    "select:scan",
+    "select:tpcb",
+    "update:select",
+    "update:update",
+    "update:scan",
+)
+
+
+def leases_lost(nodes: list[LocalNode]) -> int:
+    total = 0.0
+    for node in nodes:
+        with urlopen(f"http://{node.info.http}/metrics") as page:
+            total += float(re.findall(r"\ntxndb_leases_lost_total (\S+)", page.read().decode())[0])
+    return round(total)
+
+
+def url_of(node: LocalNode, role: str) -> str:
+    return node.url_with(user=role)
+
+
+def warm_up_s(clients: int) -> int:
+    """Return the time in which clients connect and prepare their statements. It is not measured."""
+    return 1 + clients // 150
+
+
+def start_clients(
+    nodes: list[LocalNode], workload: Workload, clients: int, seconds: int, directory: Path
+) -> list[subprocess.Popen[str]]:
+    command = [*pgbench(workload, directory, "greedy"), "--progress=1", "-c", str(clients // len(nodes))]
+    return [
+        start([*command, "-T", str(warm_up_s(clients) + seconds), url_of(node, "greedy")]) for node in nodes
+    ]
+
+
+def per_second(running: list[subprocess.Popen[str]], clients: int) -> float:
+    """Wait for clients, and return their throughput after the warm-up."""
+    reports = [re.findall(r"progress: (\S+) s, (\S+) tps", finish(one)) for one in running]
+    after_s = warm_up_s(clients) + 0.5
+    return sum(mean([float(rate) for at_s, rate in one if float(at_s) > after_s] or [0]) for one in reports)
+
+
+def throughput(nodes: list[LocalNode], name: str, options: argparse.Namespace) -> str:
+    """Run a workload at each number of clients, in several rounds, and return its line of the table."""
+    workload, lost = WORKLOADS[name], leases_lost(nodes)
+    with tempfile.TemporaryDirectory() as directory:
+        rounds = [
+            [
+                per_second(start_clients(nodes, workload, clients, options.seconds, Path(directory)), clients)
+                for clients in options.clients
+            ]
+            for _ in range(options.rounds)
+        ]
+    rates = [median(runs) for runs in zip(*rounds, strict=True)]
+    share = rates[-1] / max(rates)
+    cells = [workload.title, *(f"{rate:,.0f}" for rate in rates)]
+    cells += [f"{share:.0%}{' **missed**' * (share < PEAK_SHARE_MIN)}", str(leases_lost(nodes) - lost)]
+    return f"| {' | '.join(cells)} |"
+
+
+def pgbench(workload: Workload, directory: Path, name: str) -> list[str]:
+    script = directory / f"{name}.sql"
+    script.write_text(workload.script)
+    command = [str(program("pgbench")), "-n", "-M", "prepared", "--max-tries=0", "--random-seed=rand"]
+    return command + (["-b", workload.builtin] if workload.builtin else ["-f", str(script)])
+
+
+def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, float]:
+    """Return the quiet tenant's median and 99th percentile. The warm-up is left out."""
+    skipped_s = warm_up_s(GREEDY_CLIENTS) + 1
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        log = ["--log", f"--log-prefix={directory / 'log'}", f"--rate={QUIET_PER_SECOND}"]
+        command = [*pgbench(workload, directory, "quiet"), *log, "-T", str(skipped_s + seconds)]
+        finish(start([*command, url_of(node, "quiet")]))
+        lines = [line.split() for path in directory.glob("log*") for line in path.read_text().splitlines()]
+    ends_s = [int(fields[4]) + int(fields[5]) / 1e6 for fields in lines]
+    times = sorted(
+        (int(fields[2]) - int(fields[6])) / 1000
+        for fields, end_s in zip(lines, ends_s, strict=True)
+        if end_s > ends_s[0] + skipped_s or fields is lines[-1]
+    )
+    return times[len(times) // 2], times[len(times) * 99 // 100]
+
+
+def isolation(nodes: list[LocalNode], pair: str, seconds: int) -> str:
+    """Measure a quiet tenant alone and beside a greedy one, and return their line of the table."""
+    quiet, greedy = (WORKLOADS[name] for name in pair.split(":"))
+    alone = quiet_ms(nodes[0], quiet, seconds)
+    with tempfile.TemporaryDirectory() as name:
+        running = start_clients(nodes, greedy, GREEDY_CLIENTS, seconds + 2, Path(name))
+        beside = quiet_ms(nodes[0], quiet, seconds)
+        rate = per_second(running, GREEDY_CLIENTS)
+    factor = beside[1] / alone[1]
+    cells = [quiet.title, greedy.title, *(f"{p50:.2f} / {p99:.1f}" for p50, p99 in (alone, beside))]
+    cells += [f"{factor:.1f}{' **missed**' * (factor > P99_FACTOR_MAX)}", f"{rate:,.0f}"]
+    return f"| {' | '.join(cells)} |"
+
+
+def report(nodes: list[LocalNode], options: argparse.Namespace) -> None:
+    print(f"Nodes: {len(nodes)}, cores: {os.cpu_count()}, clients on the same machine.\n")
+    if options.workloads:
+        counts = " | ".join(map(str, options.clients))
+        print(f"| per second, by clients | {counts} | last, of the peak | leases lost |")
+        print("|---" * (len(options.clients) + 3) + "|")
+    for name in options.workloads:
+        print(throughput(nodes, name, options), flush=True)
+    if options.pairs:
+        print(
+            "\n| quiet tenant | greedy tenant | alone, median / p99 ms | beside it | p99, times | greedy, /s |"
+        )
+        print("|---" * 6 + "|")
+    for pair in options.pairs:
+        print(isolation(nodes, pair, 2 * options.seconds), flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--nodes", type=int, default=1)
+    parser.add_argument("--seconds", type=int, default=4, help="of each run; latencies take twice as long")
+    parser.add_argument("--rounds", type=int, default=3, help="a throughput is the median of so many runs")
+    parser.add_argument("--clients", type=int, nargs="+", default=CLIENTS)
+    parser.add_argument("--workloads", nargs="*", choices=list(WORKLOADS), default=list(WORKLOADS))
+    parser.add_argument("--pairs", nargs="*", default=PAIRS, metavar="QUIET:GREEDY")
+    options = parser.parse_args()
+    if options.seconds < 2 or options.rounds < 1 or min(options.clients) < options.nodes:
+        parser.error("expected at least 2 seconds, 1 round, and a client for each node")
+    if not all(pair.count(":") == 1 and set(pair.split(":")) <= set(WORKLOADS) for pair in options.pairs):
+        parser.error(f"expected QUIET:GREEDY with two of {', '.join(WORKLOADS)}")
+    with (
+        tempfile.TemporaryDirectory(prefix="txndb-overload-") as directory,
+        LocalCluster(Path(directory), options.nodes, ["--set=txndb.columnar=off"]) as cluster,
+    ):
+        nodes = cluster.nodes
+        wait_replicated(nodes)
+        load(nodes[0].url, [PGBENCH["select"]])
+        execute(
+            nodes[0].url,
+            "SET CLUSTER SETTING range_split_load = 0",
+            "CREATE ROLE greedy LOGIN",
+            "CREATE ROLE quiet LOGIN",
+            "GRANT ALL ON ALL TABLES IN SCHEMA public TO greedy, quiet",
+        )
+        settle([node.info.pid for node in nodes], quiet_s=1)
+        report(nodes, options)
+
+
+if __name__ == "__main__":
+    main()

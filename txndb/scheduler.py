@@ -1,0 +1,354 @@
+"""Admission control: the scheduler that divides the time of a node's event loop among tenants.
+
+Statements and background work run in *steps*, from one suspension to the next, and each step's time is charged to a
+tenant. Once a turn of the loop has spent its slice, further *jobs* wait for a later turn: before their first step, and
+wherever they yield to the loop. A step that follows a reply or a lock runs at once. Raft, leases and timers are no
+jobs, so they run in every turn.
+
+Tenants are served in order of their virtual time, which is their processor time divided by their weight (start-time
+fair queueing). Within a tenant, transactions that hold locks go first. Background work is a tenant of low weight.
+
+Invariants:
+1. No waiting job starts in a turn that has spent its slice (rule Q1).
+2. A job holds nothing between its steps, so one that waits for a lock or a client keeps no other out (rule Q2).
+3. Of the tenants that wait and are within their limits, the one with the least virtual time is next (rule Q5).
+
+It does not interrupt a step, and knows nothing of memory, disks or other nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Generator
+from contextvars import Context, ContextVar
+from operator import attrgetter
+from types import coroutine
+from typing import Annotated, Any, Final, TypeVar, cast
+
+import msgspec
+
+T = TypeVar("T")
+
+SLICE_US: Final = 10_000
+"""The time for jobs in one turn of the loop. What they send in a turn shares frames and log writes."""
+SHARED_SLICE_US: Final = 500
+"""The same while several tenants are active, so that none waits long for another."""
+RECENT_US: Final = 1_000_000
+"""A node counts as shared, or as overloaded, for this long after it last was."""
+STEP_US: Final = 20
+"""This is added to each step's time, for the work on sockets that goes with it."""
+EMPTY_TURNS_MAX: Final = 8
+"""A step that overruns the slice is followed by turns without waiting jobs, one for each slice but at most so many."""
+CREDIT_US: Final = 5_000
+"""A tenant of the default weight that has been idle may run this long ahead of those that wait."""
+BURST_US: Final = 100_000
+"""A tenant with a limit may save up its allowance for this long."""
+LOCK_HOLDERS_FACTOR: Final = 8
+"""Lock holders get this many times the time of their tenant's other jobs, which therefore do not starve."""
+WEIGHT: Final = 100
+TENANTS_KEPT: Final = 100
+
+
+class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A tenant's identity and its claim to the processor. It travels with requests to leaseholders."""
+
+    role_id: int
+    database_id: int
+    weight: Annotated[int, msgspec.Meta(ge=1)] = WEIGHT
+    limit_percent: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """The most that it may use of the loop's time, or 0 for no limit."""
+
+
+BACKGROUND: Final = Share(0, 0, WEIGHT // 10)
+
+
+class Tenant:
+    """The account and the queues of one tenant at one node."""
+
+    def __init__(self, scheduler: Scheduler, share: Share) -> None:
+        self.scheduler = scheduler
+        self.share = share
+        self.queue_length_max = self.queue_delay_us_max = 0
+        """The bounds at which new statements are refused, or 0 for none."""
+        self.virtual_time = 0.0
+        self.allowed_us = 0
+        """The time from which its limit allows the next step."""
+        self.lock_holders: deque[Job] = deque()
+        self.others: deque[Job] = deque()
+        self.lead_us = 0
+        """How far the lock holders are ahead of the others that wait."""
+
+
+TENANT: Final[ContextVar[Tenant | None]] = ContextVar("TENANT", default=None)
+"""The tenant for which the running task works."""
+
+
+class Job:
+    """Sequential work of a tenant: a session's statements, a batch, a peer's request or a background task."""
+
+    __slots__ = ("holds_locks", "queue", "since_us", "start", "tenant")
+
+    def __init__(self, tenant: Tenant, holds_locks: Callable[[], bool] = bool) -> None:
+        self.tenant = tenant
+        self.holds_locks = holds_locks
+        self.queue: deque[Job] | None = None
+        """The queue in which it waits, since `since_us`, for `start` to be called."""
+        self.since_us = 0
+        self.start: Callable[[], None]
+
+    def withdraw(self) -> None:
+        """Leave the queue, if it is in one."""
+        if self.queue is not None:
+            self.queue.remove(self)
+            self.queue = None
+            del self.start
+
+
+class _Wakeup(asyncio.Future[None]):
+    """A future that resumes its task at once, so that the scheduler knows a step's time before it chooses the next."""
+
+    def add_done_callback(self, fn: Callable[[Any], object], /, *, context: Context | None = None) -> None:
+        assert context is not None
+        self._waiter = fn, context
+        super().add_done_callback(fn, context=context)
+
+    def resume_task(self) -> None:
+        if not self.cancelled():
+            resume, context = self._waiter
+            self.remove_done_callback(resume)
+            self.set_result(None)
+            context.run(resume, self)
+
+
+class Scheduler:
+    """The scheduler of one node."""
+
+    def __init__(self, now_us: Callable[[], int]) -> None:
+        self.now_us = now_us
+        self.background = Tenant(self, BACKGROUND)
+        self.is_shared = False
+        """Whether several tenants are active, not counting background work."""
+        self._tenants = {(0, 0): self.background}
+        self._waiting: dict[Tenant, None] = {}
+        """The tenants that may have waiting jobs."""
+        self._virtual_time = 0.0
+        self._slice_us = SLICE_US
+        self._spent_us = self._charged_us = self._empty_turns = 0
+        self._last = self.background
+        """The tenant of the latest step that was no background work."""
+        self._shared_until_us = self._overloaded_until_us = 0
+        self._is_turn_due = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._wait_count = self._waited_us = self.refused_count = 0
+
+    # --- tenants
+
+    def tenant(self, share: Share) -> Tenant:
+        """Return the tenant that a share names, which takes on its weight and limit."""
+        key = share.role_id, share.database_id
+        found = self._tenants.get(key)
+        if found is None:
+            found = self._tenants[key] = Tenant(self, share)
+        found.share = share
+        return found
+
+    def forget_tenants(self, in_use: Callable[[], Collection[Tenant]]) -> None:
+        """If there are many tenants, forget those that are not in use and do not wait."""
+        if len(self._tenants) > TENANTS_KEPT:
+            kept = {self.background, *self._waiting, *in_use()}
+            self._tenants = {key: one for key, one in self._tenants.items() if one in kept}
+
+    def may_run(self, tenant: Tenant) -> bool:
+        """Whether a job may take a step without waiting. A tenant that is behind the others may exceed the slice."""
+        if tenant.lock_holders or tenant.others:
+            return False
+        if tenant.share.limit_percent and tenant.allowed_us > self.now_us():
+            return False
+        return self._spent_us < self._slice_us or (
+            self.is_shared and tenant.virtual_time < self._virtual_time and self._spent_us < SLICE_US
+        )
+
+    def is_full(self, tenant: Tenant) -> bool:
+        """Whether a tenant's queue has reached one of its bounds."""
+        queue = tenant.others
+        return bool(queue) and (
+            0 < tenant.queue_length_max <= len(queue)
+            or 0 < tenant.queue_delay_us_max <= self.now_us() - queue[0].since_us
+        )
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether a recent turn has left jobs waiting."""
+        return self.now_us() < self._overloaded_until_us
+
+    def charge(self, tenant: Tenant, began_us: int) -> None:
+        """Charge a tenant for a step that ends now."""
+        now_us = self._charged_us = self.now_us()
+        cost_us, share = now_us - began_us + STEP_US, tenant.share
+        earliest = self._virtual_time - CREDIT_US / WEIGHT
+        tenant.virtual_time = max(tenant.virtual_time, earliest) + cost_us / share.weight
+        if share.limit_percent:
+            allowed_us = max(tenant.allowed_us, now_us - BURST_US)
+            tenant.allowed_us = allowed_us + cost_us * 100 // share.limit_percent
+        if tenant is not self._last and tenant is not self.background:
+            if self._last is not self.background:
+                self.is_shared, self._slice_us = True, SHARED_SLICE_US
+                self._shared_until_us = now_us + RECENT_US
+            self._last = tenant
+        self._spent_us += cost_us
+        if self._spent_us >= self._slice_us and not self._is_turn_due:
+            self._schedule_turn()
+
+    # --- jobs
+
+    def enqueue(self, job: Job, start: Callable[[], None]) -> None:
+        """Queue a job that may not run. `start` is called in its turn, and the tenant is charged for that."""
+        tenant = job.tenant
+        job.queue = tenant.lock_holders if job.holds_locks() else tenant.others
+        job.start, job.since_us = start, self.now_us()
+        job.queue.append(job)
+        self._waiting[tenant] = None
+        if not self._is_turn_due:
+            self._schedule_turn()
+
+    @coroutine
+    def _wait(self, job: Job) -> Generator[Any, None, None]:
+        wakeup = _Wakeup()
+        self.enqueue(job, wakeup.resume_task)
+        try:
+            yield from wakeup
+        finally:
+            job.withdraw()
+
+    @coroutine
+    def run(self, job: Job, work: Awaitable[T], *, waits: bool) -> Generator[Any, None, T]:
+        """Await `work` as a job. With `waits`, it is queued before its first step."""
+        TENANT.set(job.tenant)
+        steps = work.__await__()
+        error: BaseException | None = None
+        if waits:
+            try:
+                yield from self._wait(job)
+            except BaseException:
+                steps.close()
+                raise
+        while True:
+            began_us = self.now_us()
+            try:
+                awaited = steps.send(None) if error is None else steps.throw(error)
+            except StopIteration as end:
+                return cast(T, end.value)
+            finally:
+                error = None
+                self.charge(job.tenant, began_us)
+            try:
+                yield awaited
+                if awaited is None and not self.may_run(job.tenant):
+                    yield from self._wait(job)
+            except GeneratorExit:
+                steps.close()
+                raise
+            except BaseException as raised:  # noqa: BLE001 - a cancel is forwarded
+                error = raised
+
+    async def run_for(self, tenant: Tenant, work: Callable[[], Awaitable[T]]) -> T:
+        """Run work as a new job of a tenant."""
+        return await self.run(Job(tenant), work(), waits=not self.may_run(tenant))
+
+    def in_background(self, work: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+        """Run work that no statement waits for."""
+        return self.run_for(self.background, work)
+
+    # --- turns
+
+    def _schedule_turn(self) -> None:
+        self._is_turn_due = True
+        asyncio.get_running_loop().call_soon(self._turn)
+
+    def _turn(self) -> None:
+        """Begin a new slice, and start waiting jobs until it is spent."""
+        if self._spent_us >= 2 * self._slice_us and self._empty_turns < EMPTY_TURNS_MAX:
+            self._spent_us -= self._slice_us
+            self._empty_turns += 1
+            self._schedule_turn()
+            return
+        self._spent_us = self._empty_turns = 0
+        now_us = self.now_us()
+        if self.is_shared and now_us >= self._shared_until_us:
+            self.is_shared, self._slice_us = False, SLICE_US
+        while (tenant := self._next_tenant(now_us)) is not None:
+            if not self._has_time():
+                self._overloaded_until_us = now_us + RECENT_US
+                break
+            self._start_next_job(tenant)
+        else:  # there is time for all, so no tenant stays in debt
+            self._virtual_time = max(self._virtual_time, self._last.virtual_time)
+        self._is_turn_due = False
+        if tenant is not None or self._spent_us >= self._slice_us:
+            self._schedule_turn()
+        elif self._waiting:
+            self._wait_for_allowance()
+
+    def _has_time(self) -> bool:
+        return self._spent_us < self._slice_us
+
+    def _next_tenant(self, now_us: int) -> Tenant | None:
+        """Return the waiting tenant with the least virtual time, of those that are within their limits."""
+        ready = []
+        for tenant in list(self._waiting):
+            if not (tenant.lock_holders or tenant.others):
+                del self._waiting[tenant]
+            elif not tenant.share.limit_percent or tenant.allowed_us <= now_us:
+                ready.append(tenant)
+        return min(ready, key=_VIRTUAL_TIME, default=None)
+
+    def _start_next_job(self, tenant: Tenant) -> None:
+        others = tenant.others
+        overtakes = bool(tenant.lock_holders) and (not others or tenant.lead_us < SLICE_US)
+        job = (tenant.lock_holders if overtakes else others).popleft()
+        start, job.queue = job.start, None
+        del job.start
+        self._virtual_time = max(self._virtual_time, tenant.virtual_time)
+        spent_us, self._charged_us = self._spent_us, self.now_us()
+        self._wait_count += 1
+        self._waited_us += self._charged_us - job.since_us
+        start()
+        self.charge(tenant, self._charged_us)
+        cost_us = self._spent_us - spent_us
+        lead_us = tenant.lead_us + (cost_us if overtakes else -cost_us * LOCK_HOLDERS_FACTOR)
+        tenant.lead_us = max(lead_us, 0) if others else 0
+
+    def _wait_for_allowance(self) -> None:
+        """Set the timer for the first of the waiting tenants, which are all at their limits."""
+        if self._timer is not None:
+            self._timer.cancel()
+        left_us = min(tenant.allowed_us for tenant in self._waiting) - self.now_us()
+        # A limit may be lifted meanwhile, and uvloop's timers count milliseconds.
+        delay_us = min(max(left_us, 1000), RECENT_US)
+        self._timer = asyncio.get_running_loop().call_later(delay_us / 1e6, self._on_timer)
+
+    def _on_timer(self) -> None:
+        if not self._is_turn_due:
+            self._schedule_turn()
+
+    @property
+    def waiting_count(self) -> int:
+        return sum(len(tenant.lock_holders) + len(tenant.others) for tenant in self._waiting)
+
+    def metrics(self) -> dict[str, float]:
+        return {
+            "txndb_admission_waiting": self.waiting_count,
+            "txndb_admission_waits_total": self._wait_count,
+            "txndb_admission_wait_seconds_total": self._waited_us / 1e6,
+            "txndb_admission_refused_total": self.refused_count,
+        }
+
+
+_VIRTUAL_TIME: Final = attrgetter("virtual_time")
+
+
+def for_same_tenant(work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
+    """Return a coroutine for a new task that works for the running task's tenant, if that has one."""
+    tenant = TENANT.get()
+    return work() if tenant is None else tenant.scheduler.run_for(tenant, work)

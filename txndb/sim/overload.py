@@ -1,0 +1,88 @@
+"""Overloaded nodes: steps take virtual time, and sessions belong to tenants with short queues and small limits.
+
+Code runs in no virtual time, so otherwise no statement would ever wait long for admission, or be refused. The
+replacements here also check rules Q1, Q4 and Q5 as the scheduler runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any, Final
+
+from txndb import scheduler
+from txndb.errors import OverloadedError
+from txndb.scheduler import Scheduler, Share, Tenant
+from txndb.sim.broken.variants import Variant
+from txndb.sim.seeds import derive
+from txndb.sql import startup
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.session import backend_status
+from txndb.sql.session.context import SessionContext
+from txndb.sql.session.guard import Guard
+
+OVERLOADED_SHARE: Final = 0.15
+_STEPS_US: Final = (1_000, 3_000, 6_000)
+_start_next_job = Scheduler._start_next_job
+
+
+def _turn_after_spent_time(self: Scheduler) -> None:
+    self._is_turn_due = True
+    asyncio.get_running_loop().call_later(min(self._spent_us, self._slice_us) / 1e6, self._turn)
+
+
+def _start_checked(self: Scheduler, tenant: Tenant) -> None:
+    assert self._spent_us < self._slice_us, "admission: a job starts in a turn that has spent its slice"
+    passed = [
+        one
+        for one in self._waiting
+        if (one.others or one.lock_holders)
+        and not one.share.limit_percent
+        and one.virtual_time < tenant.virtual_time
+    ]
+    assert not passed, "admission: a tenant is passed over for one that has had more time"
+    _start_next_job(self, tenant)
+
+
+def slow_processor(step_us: int) -> tuple[Variant, ...]:
+    """Return the replacements with which each step takes this long, and the scheduler is checked."""
+    return (
+        Variant(scheduler, "STEP_US", step_us),
+        Variant(scheduler, "SHARED_SLICE_US", step_us),
+        Variant(Scheduler, "_schedule_turn", _turn_after_spent_time),
+        Variant(Scheduler, "_start_next_job", _start_checked),
+    )
+
+
+def overloaded(seed: int) -> tuple[Variant, ...]:
+    """Return the replacements for a seed, which are none for most."""
+    rng = derive(seed, "overload")
+    if rng.random() >= OVERLOADED_SHARE:
+        return ()
+    step_us, run = rng.choice(_STEPS_US), Guard.run
+    shares = [
+        Share(role_id, 0, rng.choice((10, 100, 1000)), rng.choice((0, 0, 20)))
+        for role_id in range(1, rng.choice((2, 3, 4)))
+    ]
+    length_max, delay_us_max = rng.choice(((1, 0), (1, 0), (2, 5_000)))
+
+    def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
+        share = shares[context.info.backend_pid % len(shares)]
+        tenant = context.job.tenant = context.services.scheduler.tenant(share)
+        tenant.queue_length_max, tenant.queue_delay_us_max = length_max, delay_us_max
+
+    async def run_checked(self: Guard, work: Awaitable[Any], since_s: float = 0.0, **options: Any) -> Any:
+        block = self._transactions.current
+        has_started = block is not None and block.started
+        try:
+            return await run(self, work, since_s, **options)
+        except OverloadedError:
+            assert not has_started, "admission: a transaction is refused after its first statement"
+            raise
+
+    return (
+        *slow_processor(step_us),
+        Variant(startup, "assign_tenant", assign_tenant),
+        Variant(backend_status, "assign_tenant", assign_tenant),
+        Variant(Guard, "run", run_checked),
+    )

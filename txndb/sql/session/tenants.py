@@ -1,0 +1,45 @@
+"""The tenant of a session, and its weight and limits, which are settings of roles and databases.
+
+The sessions of a login role are one tenant. If a database has such settings, its sessions are a tenant of their own,
+except those of roles that have such settings too: these are one tenant for each role.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from txndb.errors import TxndbError
+from txndb.scheduler import Share
+from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc
+from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.session.context import SessionContext
+from txndb.sql.session.settings import TENANT_SETTINGS
+
+
+def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
+    """Put a session into its tenant, and give that the weight and limits of this catalog."""
+    role = catalog.role_or_database(context.identity.login.id)
+    database = catalog.role_or_database(context.info.database_id)
+    if not (isinstance(role, RoleDesc) and isinstance(database, DatabaseDesc)):
+        return  # one of them was dropped
+    of_role = [one for one in role.settings if one.name in TENANT_SETTINGS]
+    of_database, of_both = (
+        [one for one in database.settings if one.role_id == role_id and one.name in TENANT_SETTINGS]
+        for role_id in (0, role.id)
+    )
+    settings = context.settings
+    for name in TENANT_SETTINGS:
+        settings.defaults[name] = context.services.settings.get(name, SETTINGS[name].default)
+    for one in (*of_database, *of_role, *of_both):
+        with suppress(TxndbError):  # an older release took any value for it
+            settings.defaults[one.name] = settings.check(one.name, one.value)
+    share = Share(
+        role.id if of_role or of_both or not of_database else 0,
+        database.id if of_database or of_both else 0,
+        int(settings.get("txndb.cpu_weight")),
+        int(settings.get("txndb.cpu_limit")),
+    )
+    tenant = context.job.tenant = context.services.scheduler.tenant(share)
+    tenant.queue_length_max = int(settings.get("txndb.max_queue_length"))
+    tenant.queue_delay_us_max = int(settings.get("txndb.max_queue_delay")) * 1000
