@@ -16,7 +16,7 @@ from txndb.cluster.options import NodeOptions
 from txndb.cluster.replicas.store import Slot
 from txndb.errors import InternalError, TxndbError, UnavailableError
 from txndb.ids import RangeId
-from txndb.limits import NodeLimits
+from txndb.limits import GC_EVERY_US, NodeLimits
 from txndb.raft.types import Role
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Handle
@@ -164,8 +164,9 @@ class NodeCore:
         return self.node.pending()
 
 
-async def open_node(env: SimEnvironment) -> Node:
-    """Recover the machine's node with the world's options."""
+async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
+    """Recover the machine's node with the world's options. Unless `real_periods` is set, garbage is collected early and
+    often, so that this races with everything."""
     shared = env.host.shared
     new_replica: Callable[..., Replica] = Replica
     if shared.promises is not None:
@@ -177,8 +178,8 @@ async def open_node(env: SimEnvironment) -> Node:
         host_id=f"{host_id}, left by n{env.host.machine}.{env.host.moves}" if env.host.moves else host_id,
         error_bound_us=shared.clock.error_bound_us,
         binary_version=env.host.binary_version,
-        gc_every_us=1_000_000,  # often, so that GC races with everything
-        limits=NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000),
+        gc_every_us=GC_EVERY_US if real_periods else 1_000_000,
+        limits=NodeLimits() if real_periods else NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000),
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,
         raft=shared.raft,
@@ -189,10 +190,10 @@ async def open_node(env: SimEnvironment) -> Node:
     return await Node.open(env, options)
 
 
-def node_parts() -> Parts:
+def node_parts(*, real_periods: bool = False) -> Parts:
     """A world's parts with the real database."""
 
     async def open_core(env: SimEnvironment) -> NodeCore:
-        return NodeCore(await open_node(env), env)
+        return NodeCore(await open_node(env, real_periods=real_periods), env)
 
     return Parts(open_core)
