@@ -99,3 +99,5 @@ class Since:
     """Columns and indexes of the type halfvec."""
     COLUMNAR_COPIES: Final = 9
     """Leaseholders answer `ReadIndex`, and nodes run queries on their columnar copies for each other."""
+    GOSSIP: Final = 9
+    """A node probes only a few members a second, and they answer (rule F1)."""

@@ -108,7 +108,7 @@ def _harm(
 ) -> list[str]:
     """Change one message of the next snapshot: 0 is its header. Returns what crosses the wires of it."""
 
-    async def compare_nothing(watch: ClockWatch, others: list[Any], host_id: str | None) -> None:
+    async def compare_nothing(watch: ClockWatch, *arguments: Any) -> None:
         """So that no other call is under way."""
 
     monkeypatch.setattr(ClockWatch, "check", compare_nothing)

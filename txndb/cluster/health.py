@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.ids import NodeId
@@ -18,7 +17,7 @@ from txndb.raft import quorum
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 
 LOOK_S: Final = 1.0
-SILENCE_US: Final = 5_000_000
+SILENCE_US: Final = 4_000_000
 _NAMED_MAX: Final = 8
 _OVER: Final = {
     "members": "all members answer",
@@ -34,28 +33,40 @@ def _named(ranges: Sequence[RangeDescriptor]) -> str:
 
 
 class Health:
-    """Monitors the cluster from one node. `heard_us` says when each member last answered."""
+    """Monitors the cluster from one node. `silent_since_us` has the members that do not answer."""
 
-    def __init__(self, node: NodeRole, heard_us: Mapping[NodeId, int]) -> None:
+    def __init__(self, node: NodeRole, silent_since_us: Mapping[NodeId, int]) -> None:
         self._node = node
-        self._heard_us = heard_us
+        self._silent_since_us = silent_since_us
         self._connected_us: dict[NodeId, int] = {}
         self.started = False
         self.troubles: dict[str, str] = {}
         self._elections = self._lost = 0
+        self._judged_state: object = None
+        self._judged: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
 
     def present(self) -> set[NodeId]:
         """Return the members that are not away."""
         node, now_us = self._node, self._node.env.time.monotonic_us()
-        self._connected_us = {peer: self._connected_us.get(peer, now_us) for peer in node.live_peers}
-        last = {
-            peer: max(since_us, self._heard_us.get(peer, 0)) for peer, since_us in self._connected_us.items()
-        }
-        return {node.node, *(peer for peer, at_us in last.items() if now_us - at_us < SILENCE_US)}
+        connected_us = self._connected_us
+        if connected_us.keys() != node.live_peers.keys():
+            connected_us = self._connected_us = {peer: connected_us.get(peer, now_us) for peer in node.live_peers}
+        return {node.node, *connected_us}.difference(
+            peer
+            for peer, since_us in self._silent_since_us.items()
+            if now_us - max(since_us, connected_us.get(peer, 0)) >= SILENCE_US
+        )
 
     def ranges(self) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
         """Return the ranges without a quorum, and all under-replicated ranges."""
-        present, policy, members = self.present(), self._node.policy, len(self._node.all_members())
+        node = self._node
+        state = (self.present(), node.policy, node.all_members(), node.sender.cache.change_count)
+        if state != self._judged_state:
+            self._judged_state, self._judged = state, self._judge_ranges(state[0])
+        return self._judged
+
+    def _judge_ranges(self, present: set[NodeId]) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
+        policy, members = self._node.policy, len(self._node.all_members())
         stopped, short = [], []
         judged: dict[object, tuple[bool, int]] = {}
         for one in self._node.sender.cache.descriptors():
@@ -81,12 +92,8 @@ class Health:
 
     async def watch(self) -> None:
         """Log changes of the cluster's health for as long as the node runs."""
-        scan_backoff, present = ScanBackoff(), set[NodeId]()
         while True:
             await asyncio.sleep(LOOK_S)
-            earlier, present = present, self.present()
-            if present == earlier and scan_backoff.skips(self._node.store):
-                continue
             before, self.troubles = self.troubles, self._troubles()
             for name, over in _OVER.items():
                 if self.troubles.get(name) != before.get(name):

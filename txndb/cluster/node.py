@@ -15,7 +15,7 @@ It decides nothing itself: ranges decide in `txndb.ranges`, transactions in `txn
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Mapping
 from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
@@ -128,7 +128,7 @@ class Node:
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.background_tasks = BackgroundTasks(self, self.placement)
         self.split_queue = self.background_tasks.split_queue
-        self.health = Health(self, self.background_tasks.heard_us)
+        self.health = Health(self, self.background_tasks.silent_since_us)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._counter = 0
@@ -234,7 +234,7 @@ class Node:
             await self._acquire_identity(join)
         for member in load_members(self.engine):
             if self.policy.stage(member.node) is not DecommissionStage.DECOMMISSIONED:
-                self.membership.members[member.node] = member
+                self.membership.add(member)
         self.env.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.background_tasks.start()
         self.spawn(self.health.watch(), "health")
@@ -350,7 +350,7 @@ class Node:
                 self.env.transport.forget(gone)
                 self.on_peer_down(gone)
                 if self.policy.stage(gone) is DecommissionStage.DECOMMISSIONED:
-                    del self.membership.members[gone]
+                    self.membership.remove(gone)
                     self.on_members([])
         self.split_queue.on_policy()
 
@@ -529,6 +529,9 @@ class Node:
     def all_members(self) -> list[Member]:
         return self.membership.snapshot()
 
+    def other_members(self) -> Mapping[NodeId, Member]:
+        return self.membership.others()
+
     # -- what membership needs (`MembershipNode`) ----------------------------------------------------------
 
     def send_session(self, to: NodeId, payload: bytes) -> None:
@@ -607,7 +610,7 @@ class Node:
 
     def _on_members(self, sender: NodeId, item: Members) -> None:
         self.introduced[sender] = None
-        self.membership.merge(item.members)
+        self.membership.merge(item.members, is_relayed=True)
         host_clock.on_reached(self)  # even if nothing is new: the sender may have begun to serve
 
     def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:
@@ -638,6 +641,7 @@ class Node:
             return
         self.live_peers[peer] = None
         self.placement.on_news()
+        self.placement.store_pool.greet(peer, is_probe=True)
         self.store.on_peer_returned(peer)
         host_clock.on_reached(self)
         self.membership.send_members_to(peer)

@@ -1,7 +1,7 @@
 """NOTIFY between nodes: what a session sends here reaches the listeners of every other node, once and in order.
 
-Each node numbers what it sends to all. It repeats its last number every second and on a new connection. A node that
-finds a gap asks for the missing messages.
+Each node numbers what it sends to all. It repeats its last number to the members that it probes, and on a new
+connection. A node that finds a gap asks for the missing messages.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
@@ -64,11 +64,11 @@ class Notifier:
         ):
             self._retained_bytes -= _size(self._retained.popleft())
 
-    def on_time(self) -> None:
+    def on_time(self, probed: list[NodeId]) -> None:
         """Repeat the last number, about once a second: any message may be lost, even on a working connection."""
         self._asked.clear()
         if self._number:
-            for peer in self._node.live_peers:
+            for peer in filter(self._node.live_peers.__contains__, probed):
                 self._node.send(peer, Notified(self._node.incarnation, self._number))
 
     def on_peer_up(self, peer: NodeId) -> None:

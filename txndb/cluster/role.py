@@ -6,6 +6,7 @@ sets no attributes.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Protocol
 
 from txndb.cluster.clocks.bound import ClockBound
@@ -71,6 +72,9 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     def all_members(self) -> list[Member]:
         """Every member as far as known, this one included."""
+
+    def other_members(self) -> Mapping[NodeId, Member]:
+        """Every member but this one, in order of their ids."""
 
     def send(self, to: NodeId, item: Any) -> None:
         """Queue one message to a peer; dropped when it is down."""

@@ -50,7 +50,7 @@ class SqlNode:
     """Connects the SQL layer to its node, and is the `Admin` of its sessions."""
 
     def __init__(self, node: NodeRole, placement: Placement, follower_reads: FollowerReads) -> None:
-        self._node = node
+        self._node, self._detector = node, placement.store_pool.detector
         self.control = Control(node, placement, follower_reads)
         self._collecting = self._started = False
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
@@ -78,7 +78,7 @@ class SqlNode:
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.env.event
-        self.statistics = StatisticsPeers(node, self.services)
+        self.statistics = StatisticsPeers(node, self.services, self._detector)
         self.activity_collector = ActivityCollector(node, self.services.sessions)
 
     async def start(self) -> None:
@@ -179,7 +179,7 @@ class SqlNode:
     def on_time(self) -> None:
         """Called about once a second."""
         self.leases.on_time()
-        self.notifier.on_time()
+        self.notifier.on_time(self._detector.probed)
         self.activity_collector.on_time()
         self.tracer.on_time()
         self.services.sessions.update_tenants(self.leases.current_catalog())

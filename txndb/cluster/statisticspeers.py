@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeVar
 
+from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.role import NodeRole
 from txndb.ids import NodeId
 from txndb.sql.catalog.activity import StatementFilter, StatementReport
@@ -22,8 +23,8 @@ _RESET: Final = "reset statements"
 class StatisticsPeers:
     """Runs the refresher, tells other nodes when statistics were stored, and collects their statements."""
 
-    def __init__(self, node: NodeRole, services: SqlServices) -> None:
-        self._node, self._services = node, services
+    def __init__(self, node: NodeRole, services: SqlServices, detector: FailureDetector) -> None:
+        self._node, self._services, self._detector = node, services, detector
         target = int(Settings(services.settings).get("default_statistics_target"))
         self.refresher = Refresher(
             services.statistics, node, node.env.time.monotonic_us, node.env.event, target, services.scheduler
@@ -46,13 +47,14 @@ class StatisticsPeers:
         self._maybe_tell()
         self.refresher.on_time()
 
-    def _announce(self) -> None:
-        node = self._node
-        self._untold.update((one.node, None) for one in node.all_members() if one.node != node.node)
+    def _announce(self, only_counts: bool) -> None:
+        """Every node that writes stores its row counts regularly. So only a few others hear of that each time, and they
+        then load all that was stored."""
+        self._untold.update(dict.fromkeys(self._detector.probed if only_counts else self._node.other_members()))
         self._maybe_tell()
 
     def _maybe_tell(self) -> None:
-        peers = [peer for peer in self._node.live_peers if peer in self._untold]
+        peers = [peer for peer in self._untold if peer in self._node.live_peers]
         if peers and not self._telling:
             self._telling = True
             self._node.spawn(self._tell(peers), "statistics news")

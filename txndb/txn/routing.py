@@ -73,6 +73,7 @@ class RangeCache:
         self._ends: list[bytes] = []
         """The end keys of `_routes`, ascending."""
         self._by_id: dict[RangeId, RangeDescriptor] = {}
+        self.change_count = 0
 
     def find(self, key: bytes) -> Route | None:
         """The cached range that contains `key`."""
@@ -97,6 +98,7 @@ class RangeCache:
                 leader = other.leader
             self._by_id.pop(other.descriptor.range_id, None)
         self._by_id[descriptor.range_id] = descriptor
+        self.change_count += 1
         known = leader in descriptor.config.electorate
         first = bisect_right(self._ends, descriptor.start)
         replaced = slice(first, first + len(overlapping))

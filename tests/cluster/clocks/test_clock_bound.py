@@ -159,7 +159,7 @@ def test_t1_a_raise_does_not_pass_by_a_member_that_another_one_admits_meanwhile(
     )  # E is settled: who needs no more is admitted without a raise
     assert decode_join_response(first).latest_bound_us == 10_000
     for n in (1, 2, 3):
-        world.node(n).membership.members.pop(NodeId(4), None)
+        world.node(n).membership.remove(NodeId(4))
     admitted: list[bytes] = []
 
     async def admit_another() -> None:
@@ -177,7 +177,7 @@ def test_t1_who_is_admitted_after_a_step_is_told_of_it() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     for n in (1, 2, 3):
-        world.node(n).membership.members.pop(NodeId(4), None)
+        world.node(n).membership.remove(NodeId(4))
     admitted: list[bytes] = []
 
     async def admit_another() -> None:
@@ -354,7 +354,7 @@ def test_t1_who_took_a_members_address_does_not_answer_for_it() -> None:
     world.hosts[2].kill()
     members = world.node(1).membership.members
     taken = members[NodeId(2)].address
-    members[NodeId(3)] = msgspec.structs.replace(members[NodeId(3)], address=taken)
+    world.node(1).membership.add(msgspec.structs.replace(members[NodeId(3)], address=taken))
     before = _bounds_of(world, 1)
     with pytest.raises(UnavailableError, match="without node 3: node 2 is here now"):
         world.finish(_admit(world, 1, 400_000))

@@ -84,7 +84,7 @@ def test_nodes_that_stop_together_do_not_pass_their_leases_to_and_fro():
 def test_a_node_that_has_just_joined_counts_before_its_first_report(monkeypatch):
     world = PlaceWorld(3, spare=1)
     with monkeypatch.context() as patch:
-        patch.setattr("txndb.cluster.placement.store_pool.StorePool.report", lambda *_: None)
+        patch.setattr("txndb.cluster.placement.store_pool.StorePool.greet", lambda *_, **__: None)
         world.join(4)
         world.sql("ALTER NODE 3 DECOMMISSION")
     world.until(lambda: members(world) == [[1, 2, 4]] * 3)

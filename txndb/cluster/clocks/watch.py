@@ -1,8 +1,8 @@
 """A node compares its clock with the other members' and fences itself when it is the one that is wrong (rule T1).
 
 A clock's own source can be mistaken about its error, and members that seem to be on one host can have two clocks:
-clones of a running machine have one boot id. Before it serves, and then once a second, a node asks each other member
-for its time. The answer was read between the question and its arrival, so the difference of the two clocks lies
+clones of a running machine have one boot id. Before it serves, a node asks each other member for its time. Then it asks
+a few every second, and all again as soon as one of them disagrees (rule F3). The answer was read between the question and its arrival, so the difference of the two clocks lies
 between (theirs - mine at arrival) and (theirs - mine at asking). Two clocks that are both within E differ by at most 2E
 at any time, however slow the network; so if that interval lies outside of ±2E, one of the two is not within E.
 
@@ -21,7 +21,7 @@ It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
@@ -95,25 +95,48 @@ class ClockWatch:
         """The members whose disks are full."""
         self.refused: set[tuple[bytes, NodeId]] = set()
         """The nodes that the other members refuse, each with its cluster id."""
-        self.heard_us: dict[NodeId, int] = {}
-        """When each member last answered (monotonic)."""
+        self.silent_since_us: dict[NodeId, int] = {}
+        """For each member that did not answer when it was last asked: when it first failed to (monotonic)."""
 
-    async def check(self, others: list[Member], host_id: str | None) -> None:
-        """Ask the other members, and fence or unfence this node's clock. Takes at most twice `CALL_TIMEOUT_US`.
-        `host_id` is the host whose clock all members share, or None if E covers several clocks."""
-        hosts = {member.node: member.host_id for member in others}
-        addresses = sorted({member.address for member in others if member.address})
-        span_us = 2 * self._clock.error_bound_us
+    async def check(
+        self, others: Mapping[NodeId, Member], host_id: str | None, sample: Collection[NodeId] | None = None
+    ) -> None:
+        """Ask the other members, and fence or unfence this node's clock. `host_id` is the host whose clock all members
+        share, or None if E covers several clocks. With `sample`, only these and the members that are not known to serve
+        are asked, unless one disagrees. Each round of questions takes at most twice `CALL_TIMEOUT_US`."""
+        if sample is not None and not self._clock.contradicted:
+            few = [others[one] for one in (others.keys() - self.serving) | (others.keys() & sample)]
+            if len(few) < len(others) and all(agrees for _, agrees in await self._ask(few, others)):
+                return
+        self._judge(await self._ask(list(others.values()), others), others, host_id)
+
+    async def _ask(self, asked: list[Member], others: Mapping[NodeId, Member]) -> list[tuple[ClockReading, bool]]:
+        span_us, asked_us = 2 * self._clock.error_bound_us, self._env.time.monotonic_us()
+        addresses = sorted({member.address for member in asked if member.address})
         answers = await asyncio.gather(*[compare(self._env, address, span_us) for address in addresses])
-        found = [told for told in answers if told is not None and told[0].node in hosts]
-        self.heard_us.update({theirs.node: self._env.time.monotonic_us() for theirs, _ in found})
-        self.refused = {(theirs.cluster_id, one) for theirs, _ in found for one in theirs.refused}
-        self.full = {theirs.node: None for theirs, _ in found if not theirs.has_room}
-        self.serving = {theirs.node: None for theirs, _ in found if theirs.serves and theirs.has_room}
+        found = [told for told in answers if told is not None and told[0].node in others]
+        readings = {theirs.node: theirs for theirs, _ in found}
+        self.refused = {(theirs.cluster_id, one) for theirs in readings.values() for one in theirs.refused}
+        for node in sorted({*readings, *(member.node for member in asked), *(self.full.keys() - others)}):
+            self.serving.pop(node, None)
+            self.full.pop(node, None)
+            if (theirs := readings.get(node)) is None:
+                self.silent_since_us.setdefault(node, asked_us)
+                continue
+            self.silent_since_us.pop(node, None)
+            if not theirs.has_room:
+                self.full[node] = None
+            elif theirs.serves:
+                self.serving[node] = None
+        return found
+
+    def _judge(
+        self, found: list[tuple[ClockReading, bool]], others: Mapping[NodeId, Member], host_id: str | None
+    ) -> None:
         votes = {
             theirs.node: agrees
             for theirs, agrees in found
-            if host_id is None or hosts[theirs.node] == host_id or theirs.serves
+            if host_id is None or others[theirs.node].host_id == host_id or theirs.serves
         }
         agree = 1 + sum(votes.values())
         disagree = 1 + len(votes) - agree

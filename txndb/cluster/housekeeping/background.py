@@ -53,7 +53,7 @@ class BackgroundTasks:
         self._handles: dict[str, asyncio.TimerHandle] = {}
         self._stopped = False
         self._clock_watch = ClockWatch(node.env, node.clock)
-        self.heard_us = self._clock_watch.heard_us
+        self.silent_since_us = self._clock_watch.silent_since_us
         self._comparing = False
         self._flush_count = 0
         self.split_queue = SplitQueue(node)
@@ -149,15 +149,17 @@ class BackgroundTasks:
         if self._node.clock_bound.is_outgrown():
             self._node.spawn(self._node.clock_bound.raise_if_due(), "clock bound")
         if not self._comparing:
-            self._node.spawn(self.compare_clocks(), "clock watch")
+            gossips = self._node.version_in_use >= Since.GOSSIP
+            sample = self._placement.store_pool.doubtful() if gossips else None
+            self._node.spawn(self.compare_clocks(sample), "clock watch")
 
-    async def compare_clocks(self) -> None:
-        """Check this node's time source against the clocks of the other members (T1)."""
+    async def compare_clocks(self, sample: Collection[NodeId] | None = None) -> None:
+        """Check this node's time source against the clocks of the other members, or first of a sample (T1)."""
         node = self._node
         self._comparing = True
         try:
-            others = [member for member in node.all_members() if member.node != node.node]
-            await self._clock_watch.check(others, None if node.identity.left_host else node.options.host_id)
+            host_id = None if node.identity.left_host else node.options.host_id
+            await self._clock_watch.check(node.other_members(), host_id, sample)
             node.store.full_peers = set(self._clock_watch.full)
             if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
                 node.retire()

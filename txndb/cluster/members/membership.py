@@ -5,12 +5,13 @@ gives it an id, by a transaction on a row of range 1 (through consensus, never r
 once the id is synced, makes it a member and writes its row there. So if a response is lost or the new node dies, a
 repeated call creates no second member; at most an id is skipped.
 
-Members send each other the member list whenever a connection comes up and whenever the list changes. The higher
-incarnation of a node wins.
+Members send each other the member list whenever a connection comes up. The first to learn of a change sends the list to
+all, and each receiver passes it on to a few more, in case a message was lost. The higher incarnation of a node wins.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Protocol
 
 import msgspec
@@ -30,6 +31,7 @@ from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
 
 JOIN_ATTEMPTS_MAX = 50
+RELAYS = 4
 
 NEXT_NODE_KEY = SYSTEM + b"cluster\0next-node"
 NEXT_RANGE_KEY = SYSTEM + b"cluster\0next-range"
@@ -81,42 +83,59 @@ class Membership:
     def __init__(self, node: MembershipNode) -> None:
         self._node = node
         self.members: dict[NodeId, Member] = {}
+        self._ordered: tuple[list[Member], dict[NodeId, Member]] | None = None
 
-    def merge(self, members: list[Member]) -> bool:
-        """Merge a peer's member list. Returns whether anything was new, which is then sent to all other members."""
+    def add(self, member: Member) -> None:
+        """Record a member, or its new incarnation, without telling anybody."""
+        self.members[member.node], self._ordered = member, None
+
+    def remove(self, node: NodeId) -> None:
+        """Forget a member that has left."""
+        self.members.pop(node, None)
+        self._ordered = None
+
+    def merge(self, members: list[Member], *, is_relayed: bool = False) -> bool:
+        """Merge a member list. Returns whether anything was new, which is then passed on."""
         changed: list[Member] = []
         for member in members:
-            if self._node.policy.stage(member.node) is DecommissionStage.DECOMMISSIONED:
-                continue
             known = self.members.get(member.node)
+            if known == member or self._node.policy.stage(member.node) is DecommissionStage.DECOMMISSIONED:
+                continue
             if (
                 known is not None
                 and member.incarnation == known.incarnation
                 and member.binary_version > known.binary_version
             ):
-                # A member of version 1 forwards other members without their binary version.
-                self.members[member.node] = member
+                self.add(member)  # A member of version 1 forwards other members without their binary version.
             elif known is None or member.incarnation > known.incarnation:
-                self.members[member.node] = member
+                self.add(member)
                 changed.append(member)
         if changed:
             self._node.on_members(changed)
-            self.broadcast_members()
+            self.broadcast_members(RELAYS if is_relayed else len(self.members))
         return bool(changed)
 
     def snapshot(self) -> list[Member]:
-        """All members, by node id."""
-        return [self.members[node] for node in sorted(self.members)]
+        """All members, by node id. The caller must not change the list."""
+        return (self._ordered or self._order())[0]
+
+    def others(self) -> Mapping[NodeId, Member]:
+        """All members but this one, by node id."""
+        return (self._ordered or self._order())[1]
+
+    def _order(self) -> tuple[list[Member], dict[NodeId, Member]]:
+        members = [self.members[node] for node in sorted(self.members)]
+        self._ordered = members, {one.node: one for one in members if one.node != self._node.node}
+        return self._ordered
 
     def send_members_to(self, to: NodeId) -> None:
         """Send the member list to one peer."""
         self._node.send_members(to, Members(self.snapshot()))
 
-    def broadcast_members(self) -> None:
-        """Send the member list to every other member."""
-        for node in sorted(self.members):
-            if node != self._node.node:
-                self.send_members_to(node)
+    def broadcast_members(self, count: int | None = None) -> None:
+        """Send the member list to the other members, or to the `count` that follow this one in the ring of ids."""
+        for node in sorted(self.others(), key=lambda one: one < self._node.node)[:count]:
+            self.send_members_to(node)
 
     async def admit(self, kv: KV, clock_bound: ClockBound, payload: bytes) -> bytes:
         """Answer a join request (a unary call). Raises `StoreError` for another cluster or protocol, and for an invalid
@@ -151,6 +170,7 @@ class Membership:
                         known,
                         incarnation=request.incarnation,
                         address=request.address,
+                        locality=request.locality,
                         binary_version=request.binary_version,
                     )
                 ]

@@ -86,7 +86,7 @@ def choose_change(
     """The next step for a range with these voters; `others` are the nodes that might be added."""
     if not _has_quorum(voters):
         return None
-    able = [one for one in others if one.takes and zone.admits(one.locality)]
+    able = [one for one in _best_of_each_locality(others) if zone.admits(one.locality)]
     if len(voters) > zone.num_replicas:
         out = min(
             voters, key=lambda one: (one.live, penalty(_other_voters(voters, one), zone), -one.replicas)
@@ -100,11 +100,21 @@ def choose_change(
     return _choose_swap(voters, able, zone, balance)
 
 
+def _best_of_each_locality(nodes: Sequence[NodeView]) -> list[NodeView]:
+    """Return the emptiest node of each locality that takes replicas. One that is receiving a replica comes last, so that
+    many leaders do not queue at the same node. Among equals the first wins."""
+    best: dict[tuple[str, ...], NodeView] = {}
+    for one in sorted((one for one in nodes if one.takes), key=lambda one: (one.receiving, one.replicas)):
+        best.setdefault(one.locality, one)
+    return list(best.values())
+
+
 def _choose_swap(
     voters: Sequence[NodeView], able: Sequence[NodeView], zone: Zone, balance: bool
 ) -> ReplicaChange | None:
-    def after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], int]:
-        return penalty([*_other_voters(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
+    def after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], bool, int]:
+        out, new = swap
+        return penalty([*_other_voters(voters, out), new], zone), new.receiving, new.replicas - out.replicas
 
     out, new = min(((out, new) for out in voters for new in able), key=after)
     if out.dead or out.leaving:

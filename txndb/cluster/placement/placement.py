@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from txndb.cluster.placement.decommission import Decommissioner
 from txndb.cluster.placement.inventory import SUBJECT, Inventory, RangeOperation, held_of
@@ -24,6 +25,8 @@ from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 from txndb.versions import Since
 
+MEMBERS_A_ROUND: Final = 10
+
 
 class Placement:
     """The placement components of one node. `on_policy` is called when the policy changes."""
@@ -43,14 +46,13 @@ class Placement:
         self.consistency = ConsistencyChecker(node)
         self.scan_backoff = ScanBackoff()
         self._news = True
-        self._report_due = False
+        self._probe_due = False
+        self._rounds_skipped = 0
         node.member_calls.answer(SUBJECT, bool, self._inventory)
 
     def _is_on(self) -> bool:
         node = self._node
-        return node.version_in_use >= Since.PLACEMENT and any(
-            member.node == node.node for member in node.all_members()
-        )
+        return node.version_in_use >= Since.PLACEMENT and len(node.all_members()) > len(node.other_members())
 
     def on_news(self) -> None:
         """Schedule a round for the next tick, because a change should not wait for the next second."""
@@ -69,20 +71,21 @@ class Placement:
 
     def on_tick(self) -> None:
         """Called many times a second."""
-        if (self.replicate_queue.advance() or self._news) and self._is_on():
+        surveys = (self.replicate_queue.advance() or self._news) and self._is_on()
+        if surveys:
             self._news = False
             self.store_pool.count()
-            self.store_pool.report(list(self.replicate_queue.pinned))
+        if surveys or self._probe_due:
+            self.store_pool.report(list(self.replicate_queue.pinned), probe=self._probe_due)
+            self._probe_due = False
+        if surveys:
             self.replicate_queue.survey(list(self._node.store.leaders()))
-        elif self._report_due:
-            self.store_pool.report(list(self.replicate_queue.pinned))
-        self._report_due = False
 
     def on_time(self) -> None:
         """Called about once a second."""
         self.receiver.on_time()
         if self._is_on():
-            self._report_due = True
+            self._probe_due = True
             self.keeper.on_time()
             for silent in self.store_pool.on_time():
                 self.sender.on_peer_down(silent)
@@ -91,11 +94,16 @@ class Placement:
         """Run the queues over the ranges led here. Called after `on_time`, unless `scan_backoff` skips the round."""
         if not self._is_on():
             return
-        self._news = True
         self.replica_gc.on_time()
         self.load_splitter.on_time(leaders)
         self.merger.on_time(leaders)
         self.consistency.on_time(leaders)
+        if leaders and leaders[0].range_id == 1:
+            self.decommissioner.on_time()
+        self.store_pool.count()
+        if self._skips_round():
+            return
+        self._news = True
         if self._node.live_peers and self._node.node in self.store_pool.reports:
             busy = self.merger.merging | self.replicate_queue.changing.keys()
             views = self.store_pool.views()
@@ -103,8 +111,14 @@ class Placement:
             spread_leases(
                 self._node, [one for one in leaders if not stays or one.range_id not in busy], views
             )
-        if leaders and leaders[0].range_id == 1:
-            self.decommissioner.on_time()
+
+    def _skips_round(self) -> bool:
+        """Choosing moves looks at every member, so a large cluster does it less often while nothing changes."""
+        changed, self.store_pool.has_changed = self.store_pool.has_changed, False
+        is_calm = not (changed or self.replicate_queue.queue or self.replicate_queue.pinned)
+        skips = is_calm and self._rounds_skipped < len(self._node.other_members()) // MEMBERS_A_ROUND
+        self._rounds_skipped = self._rounds_skipped + 1 if skips else 0
+        return skips
 
     async def _inventory(self, _: bool) -> Inventory:
         held = [held_of(slot.replica) for slot in self._node.store.slots.values()]

@@ -64,6 +64,8 @@ class ReplicateQueue:
         for process, (_, until_us) in self._failures.items():
             if until_us > self._node.env.time.monotonic_us() and process == self._process(process[0]):
                 views[process[0]].takes = False
+        # Each leader begins behind its own node, so that they choose different ones among equals.
+        ring = sorted(views.values(), key=lambda one: one.node < self._node.node)
         alike: dict[tuple[tuple[NodeId, ...], Zone], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:
@@ -77,9 +79,7 @@ class ReplicateQueue:
             nodes = here.nodes()
             kind = (nodes, self._node.policy.zone_at(here.start))
             if kind not in alike:
-                alike[kind] = self._choose(
-                    here, views, [one for one in views.values() if one.node not in nodes]
-                )
+                alike[kind] = self._choose(here, views, [one for one in ring if one.node not in nodes])
             if change := self._pinned_change(here, views, alike[kind]):
                 due.append((_urgency(here, change, views), replica, change))
         self.queue = []

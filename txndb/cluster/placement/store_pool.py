@@ -1,6 +1,7 @@
-"""The liveness and load of all members, which report to each other once a second and whenever that changes.
+"""The liveness and load of all members, as they report it.
 
-These reports, and the comparison of clocks, are all that an idle cluster sends. A node is *dead* when it has been
+A node sends its report to all members when it has changed, and as a probe or an answer of the failure detector, which
+repairs a lost one. The probes, and the comparison of clocks, are all that an idle cluster sends. A node is *dead* when it has been
 silent for `node_dead_after` here and at a majority of the members (G10). Silence is counted only while this process
 runs, because a suspended process hears from no node.
 """
@@ -9,7 +10,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.cluster.placement.allocator import NodeView
+from msgspec.structs import replace
+
+from txndb.cluster.members.failure_detector import FailureDetector
+from txndb.cluster.placement.allocator import LOAD_MIN, NodeView
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
@@ -29,9 +33,12 @@ class StorePool:
         self._node = node
         self._keeper = keeper
         self.reports: dict[NodeId, Report] = {}
-        self._silent_us: dict[NodeId, int] = {}
-        self._heard: set[NodeId] = set()
-        """The members that have reported since the last round."""
+        self.detector = FailureDetector(node.env.rand)
+        self.has_changed = False
+        """Whether a member's report or liveness has changed since `Placement` last reset this."""
+        self._announced: Report | None = None
+        """The last report that was sent to all members."""
+        self._probes_all = True
         self._turn_us = node.env.time.monotonic_us()
         self._dead: dict[NodeId, list[NodeId]] = {}
         """The dead nodes, each with the members that judged it dead, so that a joining replacement does not reopen the
@@ -42,8 +49,11 @@ class StorePool:
     def on_report(self, sender: NodeId, report: Report) -> bool:
         """Record a report, and return whether its sender is new, is back, or can take replicas again."""
         node, before = self._node, self.reports.get(sender)
-        self.reports[sender], self._silent_us[sender] = report, 0
-        self._heard.add(sender)
+        self.reports[sender] = report
+        self.has_changed |= _differs(before, report)
+        self.detector.on_heard(sender, report.suspects)
+        if report.is_probe and not self._probes_all:
+            self.greet(sender)
         if report.policy_version < node.policy.version:
             node.send(sender, PolicyNews(node.policy))
         if sender in node.store.absent:
@@ -56,18 +66,21 @@ class StorePool:
         """Return the members that have just fallen silent. Called about once a second."""
         node, now_us = self._node, self._node.env.time.monotonic_us()
         passed_us, self._turn_us = min(now_us - self._turn_us, TURN_US_MAX), now_us
-        others = [member.node for member in node.all_members() if member.node != node.node]
-        self._silent_us = {
-            one: 0 if one in self._heard else self.silent_us(one) + passed_us for one in others
-        }
-        self._heard.clear()
-        away = [one for one in others if not self.is_live(one) and one not in node.store.absent]
+        others, detector = node.other_members(), self.detector
+        if node.version_in_use < Since.GOSSIP:
+            also = list(others)
+        else:
+            also = [one for one in others if one not in node.live_peers or one not in self.reports]
+        detector.next_round(others, also, passed_us)
+        self._probes_all = len(detector.probed) == len(others)
+        self.has_changed |= bool(detector.suspects)
+        away = [one for one in detector.probed if not self.is_live(one) and one not in node.store.absent]
         for one in away:
             node.store.absent.add(one)
             node.store.on_peer_unreachable(one)
         dead = {
             one: self._observers_of(one)
-            for one in others
+            for one in detector.suspects
             if self.is_dead(one) and node.policy.stage(one) < DecommissionStage.STOPPING
         }
         for one in sorted(dead.keys() - self._dead):
@@ -92,19 +105,33 @@ class StorePool:
                 load += replica.leaseholder.meter.load
         self._counted = (receiving, replicas, leases, load)
 
-    def report(self, aligning: list[RangeId]) -> None:
-        """Send this node's report to its peers."""
-        node = self._node
+    def report(self, aligning: list[RangeId], *, probe: bool) -> None:
+        """Send this node's report to all peers if it has changed, and with `probe` to those probed in this round."""
+        node, suspects = self._node, self.detector.suspects
         able = node.store.has_room and node.clock.within_bound() and not self.stopping
-        silent = [one for one, us in self._silent_us.items() if us >= node.policy.settings.node_dead_after]
+        silent = sorted(one for one, us in suspects.items() if us >= node.policy.settings.node_dead_after)
         report = Report(self._keeper.synced_version, able, *self._counted, silent, aligning)
         self.reports[node.node] = report
-        for peer in node.live_peers:
-            node.send(peer, report)
+        receivers = dict.fromkeys(self.detector.probed if probe else (), True)
+        if _differs(self._announced, report):
+            self._announced, self.has_changed = report, True
+            receivers = dict.fromkeys(node.live_peers, False) | receivers
+        for peer, is_probe in receivers.items():
+            self.greet(peer, is_probe=is_probe)
+
+    def greet(self, peer: NodeId, *, is_probe: bool = False) -> None:
+        """Send this node's last report to one peer, if it is connected."""
+        node = self._node
+        if peer in node.live_peers and (report := self.reports.get(node.node)) is not None:
+            node.send(peer, replace(report, suspects=dict(self.detector.suspects), is_probe=is_probe))
 
     def silent_us(self, member: NodeId) -> int:
         """Return how long a member has been silent."""
-        return self._silent_us.get(member, 0)
+        return self.detector.suspects.get(member, 0)
+
+    def doubtful(self) -> list[NodeId]:
+        """Return the members that are probed in this round, and those that report that they cannot serve."""
+        return [*self.detector.probed, *(one for one, report in self.reports.items() if not report.available)]
 
     def is_live(self, member: NodeId) -> bool:
         """Return whether a member is connected and reports."""
@@ -152,3 +179,10 @@ class StorePool:
             view.receiving, view.replicas = report.receiving, report.replicas
             view.leases, view.load = report.leases, report.load
         return view
+
+
+def _differs(before: Report | None, report: Report) -> bool:
+    """Return whether a report is news. The load always varies, so it must have changed by a quarter."""
+    if before is None or abs(report.load - before.load) > max(LOAD_MIN, before.load) // 4:
+        return True
+    return report != replace(before, load=report.load, suspects=report.suspects, is_probe=report.is_probe)

@@ -134,6 +134,10 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     """The members that it has not heard from for `node_dead_after`."""
     aligning: list[RangeId] = []
     """The ranges whose replicas it is moving to their left neighbours' nodes, for a merge."""
+    suspects: dict[NodeId, int] = {}
+    """The members that have not answered its last probe, each with the microseconds for which it has been silent."""
+    is_probe: bool = False
+    """Whether the receiver should answer with its own report."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):

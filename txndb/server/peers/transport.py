@@ -8,7 +8,8 @@ everywhere. Only calls and snapshots pay for the splice, never the frames of the
 Invariants:
 1. At most `UNIDENTIFIED_MAX` connections are not identified yet, each for at most `IDENTIFY_TIMEOUT_S`.
 2. A splice reads from one side no faster than the other side takes it.
-3. At most `RPC_CONNECTIONS_MAX` connections are spliced; one more ends the one whose caller has been silent longest.
+3. At most `RPC_CONNECTIONS_MAX` connections are spliced, or two for each peer if that is more. One more ends the one
+   whose caller has been silent longest.
 4. Before `start` no frame and no call is accepted; calls by address work from the beginning.
 5. With certificates all of this happens inside TLS, and only after the caller has shown a node's certificate.
 
@@ -317,7 +318,7 @@ class ServerTransport:
     def splice(self, transport: asyncio.Transport, seen: bytes) -> None:
         """Splice an HTTP/2 connection to the gRPC server (invariants 2 and 3)."""
         self._callers = [caller for caller in self._callers if caller.other is not None]  # the rest hung up
-        if len(self._callers) >= RPC_CONNECTIONS_MAX:
+        if len(self._callers) >= max(RPC_CONNECTIONS_MAX, 2 * len(self.peers)):
             silent = min(self._callers, key=lambda caller: caller.heard_s)
             self._callers.remove(silent)
             if silent.transport is not None:

@@ -19,7 +19,7 @@ from txndb.sql.statistics.analyze import analyze
 from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
 from txndb.sql.statistics.sizes import FIRST_ENTRIES, RangeSizes, index_span, measure
 from txndb.sql.statistics.store import read_columns, read_log, store_events
-from txndb.sql.statistics.summary import Analyzed, Counted, Event, TableSize, after, last_columns
+from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, TableSize, after, last_columns
 from txndb.txn.api import KV, ReadView, Txn
 from txndb.versions import Since
 
@@ -46,7 +46,7 @@ class StatisticsService:
     ) -> None:
         self.cache = StatisticsCache(wall_us)
         self.range_sizes = range_sizes
-        self.on_stored: Callable[[], None] = lambda: None
+        self.on_stored: Callable[[bool], None] = lambda only_counts: None
         """Tells the other nodes to catch up."""
         self.analyzing: list[int] = []
         """The tables that this node is sampling now."""
@@ -175,7 +175,7 @@ class StatisticsService:
                 shared[table_id] = events
         if shared:
             await store_events(self._kv, shared)
-            self.on_stored()
+            self.on_stored(all(events and all(isinstance(one, Changes) for one in events) for events in shared.values()))
         for table_id, events in batch.items():
             del cache.storing[table_id]
             if not isinstance(catalog.by_id(table_id), TableDesc):
