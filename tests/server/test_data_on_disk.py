@@ -11,7 +11,7 @@ import pytest
 
 import txndb
 from txndb.errors import StoreError
-from txndb.server import cachesize
+from txndb.server import resources
 from txndb.server.config import ConfigError, parse_cache
 from txndb.storage import rocks
 from txndb.storage.engine import WriteBatch
@@ -86,9 +86,9 @@ def test_a_bulk_load_puts_compactions_off_until_it_has_ended(tmp_path) -> None:
 
 
 def test_the_cache_fits_a_container(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(cachesize, "_CGROUPS", tmp_path)
+    monkeypatch.setattr(resources, "_CGROUPS", tmp_path)
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")
-    assert cachesize.default_cache_bytes() == 32 << 20
+    assert resources.default_cache_bytes() == 32 << 20
     assert parse_cache("1.5GB") == 3 << 29
     for text in ("100", "1 TB", "much", "-1GB"):
         with pytest.raises(ConfigError):

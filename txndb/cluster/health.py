@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from txndb.cluster.machines import count_machines
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.ids import NodeId
@@ -66,7 +67,7 @@ class Health:
         return self._judged
 
     def _judge_ranges(self, present: set[NodeId]) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
-        policy, members = self._node.policy, len(self._node.all_members())
+        policy, machines = self._node.policy, count_machines(self._node.all_members())
         stopped, short = [], []
         judged: dict[object, tuple[bool, int]] = {}
         for one in self._node.sender.cache.descriptors():
@@ -77,7 +78,7 @@ class Health:
             has_quorum, count = judged[voters]
             if not has_quorum:
                 stopped.append(one)
-            if count < members and count < policy.zone_at(one.start).num_replicas:
+            if count < machines and count < policy.zone_at(one.start).num_replicas:
                 short.append(one)
         return stopped, short
 

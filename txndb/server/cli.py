@@ -75,6 +75,9 @@ def fail(message: str, exit_code: int) -> NoReturn:
 @click.option(
     "--set", "settings", multiple=True, metavar="PARAMETER=VALUE", help="A session parameter's default."
 )
+@click.option(
+    "--processes", default="1", show_default=True, metavar="N|auto", help="Nodes to run, to use several cores."
+)
 @click.option("--stop-with-stdin", is_flag=True, help="Stop when standard input ends.")
 @click.option(
     "--hold-version", type=click.IntRange(1), help="Keep the cluster at this version, for the way back."
@@ -100,18 +103,23 @@ def start(
     hold_version: int | None,
     init: bool,
     cache: str | None,
+    processes: str,
 ) -> None:
     """Run a node. The first one, without --join, founds a new cluster."""
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
     from txndb.server import config as configs
+    from txndb.server.disk.machinedir import MachineDir
     from txndb.server.main import EXIT_CANNOT_START, EXIT_OK, explain, run_node
 
     if data_dir is None and store != "memory":
         raise click.UsageError("--data DIR is required (or --store memory, which keeps nothing).")
     if cache is not None and store == "memory":
         raise click.UsageError("--cache is for --store rocksdb.")
+    if processes != "1" and store == "memory":
+        raise click.UsageError("--processes is for --store rocksdb, where a restarted process finds its data.")
     try:
+        count = configs.parse_processes(processes)
         config = configs.ServerConfig(
             data_dir=data_dir,
             sql=sql,
@@ -136,7 +144,12 @@ def start(
         )
     except TxndbError as e:
         fail(explain(e), EXIT_CANNOT_START)
-    code, message = run_node(config, lambda ready: click.echo(ready.line()))
+    if data_dir is not None and store != "memory" and (count != 1 or MachineDir(data_dir).exists()):
+        from txndb.server.supervisor import run_machine
+
+        code, message = run_machine(config, count, lambda ready: click.echo(ready.line()))
+    else:
+        code, message = run_node(config, lambda ready: click.echo(ready.line()))
     if code != EXIT_OK:
         fail(message, code)
 

@@ -24,6 +24,7 @@ from txndb.sql.session.settings import Settings
 
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORTS: Final = {"sql": 7432, "rpc": 7433, "http": 7480}
+PROCESSES_MAX: Final = 256
 
 
 class ConfigError(StoreError, sqlstate="F0000"):
@@ -179,6 +180,13 @@ def parse_cache(text: str) -> int:
     if not _BYTES["MB"] <= size < 1 << 50:
         raise ConfigError(f"--cache {text}: expected a size of at least 1MB, with a unit: kB, MB, GB")
     return size
+
+
+def parse_processes(text: str) -> int | None:
+    """Parse the number of `--processes`. None stands for one process for each core."""
+    if text != "auto" and not (text.isdecimal() and len(text) < 9 and 1 <= int(text) <= PROCESSES_MAX):
+        raise ConfigError(f"--processes {text}: expected auto, or a number from 1 to {PROCESSES_MAX}")
+    return None if text == "auto" else int(text)
 
 
 def parse_settings(texts: Sequence[str]) -> dict[str, str]:

@@ -42,13 +42,15 @@ EXIT_FATAL: Final = 3
 WORKER_NICENESS: Final = 5
 LAST_LINES: Final[deque[str]] = deque(maxlen=1000)
 """The most recent lines of this process's log."""
+log_prefix = ""
+"""Tells apart the lines of the processes that share a log."""
 
 
 def stderr_event(message: str) -> None:
     """Write one line of the node's log, with the time in UTC."""
     now_ns = time.time_ns()
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now_ns // 1_000_000_000))
-    line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {one_line(message)}"
+    line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {log_prefix}{one_line(message)}"
     LAST_LINES.append(line)
     sys.stderr.write(line + "\n")
     sys.stderr.flush()
@@ -128,7 +130,7 @@ class RealEnvironment:
             from txndb.storage.memory import MemoryEngine
 
             return MemoryEngine()
-        from txndb.server.cachesize import default_cache_bytes
+        from txndb.server.resources import default_cache_bytes
         from txndb.storage.rocks import RocksEngine
 
         cache_bytes = self._cache_bytes or default_cache_bytes()

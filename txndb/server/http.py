@@ -14,7 +14,7 @@ import resource
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -32,6 +32,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from txndb.console.markup import asset
 from txndb.console.pages import PAGES, Console, path_of
+from txndb.ids import NodeId
 from txndb.limits import HTTP_CONNECTIONS_MAX
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
@@ -66,18 +67,24 @@ class HttpSource:
         self.serving = serving
         self.status = status
         self.metrics = metrics
+        self.metrics_by_node: Callable[[], Awaitable[dict[NodeId, dict[str, float]]]] | None = None
+        """On a machine with several processes, this replaces `metrics`."""
 
 
 class _Collector:
-    """Exposes the node's metrics to Prometheus. A name that ends in _total is a counter."""
+    """Exposes metrics to Prometheus, with the label `node` for any node but 0. A name that ends in _total is a counter."""
 
-    def __init__(self, source: HttpSource) -> None:
-        self._source = source
+    def __init__(self, by_node: Mapping[NodeId, dict[str, float]]) -> None:
+        self._by_node = by_node
 
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily]:
-        for name, value in sorted({**self._source.metrics(), **process_metrics()}.items()):
-            family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-            yield family(name, name.replace("_", " "), value=value)
+        for name in sorted({name for values in self._by_node.values() for name in values}):
+            kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+            family = kind(name, name.replace("_", " "), labels=["node"] if any(self._by_node) else [])
+            for node, values in self._by_node.items():
+                if name in values:
+                    family.add_metric([str(node)] if node else [], values[name])
+            yield family
 
 
 def process_metrics() -> dict[str, float]:
@@ -124,14 +131,17 @@ def _console_routes(console: Console, local: bool) -> list[Route]:
 
 def make_app(source: HttpSource, local: bool = True) -> Starlette:
     """Build the application with all pages. `local` says that the listener is on loopback."""
-    registry = CollectorRegistry()
-    registry.register(_Collector(source))
 
     async def healthz(_: Request) -> Response:
         why = source.trouble() if source.serving() else "the node starts or stops"
         return PlainTextResponse(f"not serving: {why}\n", 503) if why else PlainTextResponse("ok\n")
 
     async def metrics(_: Request) -> Response:
+        registry = CollectorRegistry()
+        if source.metrics_by_node is None:
+            registry.register(_Collector({NodeId(0): {**source.metrics(), **process_metrics()}}))
+        else:
+            registry.register(_Collector(await source.metrics_by_node()))
         return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
     async def status(_: Request) -> Response:

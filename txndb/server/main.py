@@ -25,9 +25,9 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from importlib import metadata
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
@@ -70,12 +70,23 @@ class ReadyInfo(msgspec.Struct, frozen=True):
     data: str
     start_s: float
     secured: bool = False
+    nodes: tuple[int, ...] = ()
+    """With --processes, the nodes of all processes."""
 
     def line(self) -> str:
+        nodes = f"nodes {' '.join(map(str, self.nodes))}" if len(self.nodes) > 1 else f"node {self.node}"
         return (
-            f"txndb {self.version} ready in {self.start_s:.1f} s: node {self.node}, SQL {self.sql_url}, "
+            f"txndb {self.version} ready in {self.start_s:.1f} s: {nodes}, SQL {self.sql_url}, "
             f"{'https' if self.secured else 'http'}://{self.http}/, rpc {self.rpc}, data {self.data}"
         )
+
+
+class Parent(Protocol):
+    """The supervisor of a node that is one of several processes. It owns the SQL address."""
+
+    def on_listening(self, rpc: str) -> None: ...
+    def pass_clients_to(self, pg: PgServer) -> None: ...
+    def on_stopping(self, *, is_decommissioned: bool) -> None: ...
 
 
 async def check_bindable(host: str, port: int) -> int:
@@ -85,11 +96,25 @@ async def check_bindable(host: str, port: int) -> int:
     return port
 
 
+async def bind(name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
+    """Start a listener and return its address. If a default port is taken, use a free one."""
+    given = [listener.port] if listener.port else []
+    ports = given if given and not listener.fallback else [*given, *stable_ports(), 0]
+    while True:
+        port = ports.pop(0)
+        try:
+            return join_address(listener.host, await start(listener.host, port))
+        except OSError as e:
+            if not ports or e.errno != errno.EADDRINUSE:
+                where = f"{listener.host}:{listener.port}"
+                raise StoreError(f"cannot listen on --{name} {where}: {errno_text(e)}") from None
+
+
 class NodeProcess:
     """A running node with its data directory, transport and listeners."""
 
-    def __init__(self, config: ServerConfig) -> None:
-        self.config = config
+    def __init__(self, config: ServerConfig, parent: Parent | None = None) -> None:
+        self.config, self._parent = config, parent
         self.ready: ReadyInfo | None = None
         self.serving = False
         self._began_s = time.monotonic()
@@ -131,14 +156,16 @@ class NodeProcess:
         members = [parse_address(address) for address in config.join]
         if rpc_at.fallback and any(port == rpc_at.port and is_loopback(host) for host, port in members):
             rpc_at = Listener(rpc_at.host, 0)  # The default port belongs to the node that this one joins.
-        for name in ("sql", "http"):
-            await self._bind(name, listeners[name], check_bindable)  # Fail before bootstrapping or joining.
-        rpc = await self._bind("rpc", rpc_at, transport.listen)
+        for name in ("http",) if self._parent else ("sql", "http"):
+            await bind(name, listeners[name], check_bindable)  # Fail before bootstrapping or joining.
+        rpc = await bind("rpc", rpc_at, transport.listen)
         self._environment = environment = RealEnvironment(
             self._data, source, transport, cache_bytes=config.cache_bytes
         )
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)
+        if self._parent is not None:
+            self._parent.on_listening(self._advertised(rpc))
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
         authenticator = access.authenticator(node)
         sql = await self._start_sql(node, listeners["sql"], access, authenticator)
@@ -163,6 +190,8 @@ class NodeProcess:
     async def stop(self, drain: bool = True) -> None:
         """Stop in the order that the module's docstring gives. Without `drain`, do not wait for clients or leases."""
         self.serving = False
+        if self._parent is not None and self._node is not None:
+            self._parent.on_stopping(is_decommissioned=self._node.retired.is_set())
         if self._advice is not None:
             self._advice.cancel()
             await asyncio.gather(self._advice, return_exceptions=True)
@@ -215,13 +244,17 @@ class NodeProcess:
             certificates=access.certificates,
             process_ids=node.sql.services.new_process_id,
         )
-        return await self._bind("sql", listener, self._pg.start)
+        if self._parent is None:
+            return await bind("sql", listener, self._pg.start)
+        self._parent.pass_clients_to(self._pg)
+        return join_address(listener.host, listener.port)
 
     async def _start_http(
         self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
     ) -> str:
         from txndb.console.pages import Console
-        from txndb.server.http import HttpServer, HttpSource
+        from txndb.server.http import HttpServer, HttpSource, process_metrics
+        from txndb.server.siblings import Siblings
 
         transport = self._transport
         assert transport is not None
@@ -237,21 +270,11 @@ class NodeProcess:
             node.health.why_not_serving,
             Console(node, LAST_LINES),
         )
+        if self._parent is not None and self._pg is not None:
+            siblings = Siblings(node, self._pg, lambda: {**source.metrics(), **process_metrics()})
+            source.trouble, source.metrics_by_node = siblings.why_not_serving, siblings.metrics
         self._http = HttpServer(source, authenticator, access.certificates)
-        return await self._bind("http", listener, self._http.start)
-
-    async def _bind(self, name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
-        """Start a listener and return its address. If a default port is taken, use a free one."""
-        given = [listener.port] if listener.port else []
-        ports = given if given and not listener.fallback else [*given, *stable_ports(), 0]
-        while True:
-            port = ports.pop(0)
-            try:
-                return join_address(listener.host, await start(listener.host, port))
-            except OSError as e:
-                if not ports or e.errno != errno.EADDRINUSE:
-                    where = f"{listener.host}:{listener.port}"
-                    raise StoreError(f"cannot listen on --{name} {where}: {errno_text(e)}") from None
+        return await bind("http", listener, self._http.start)
 
     async def _to_join(self, node: Node, transport: ServerTransport, rpc: str) -> list[str]:
         """Return the addresses through which the node joins or finds its cluster. With none, an empty node
@@ -331,7 +354,7 @@ def tune_interpreter() -> None:
     gc.freeze()
 
 
-async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> None:
+async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None], parent: Parent | None = None) -> None:
     """Run a node until SIGTERM or SIGINT, or until it is decommissioned."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(exception_handler(end_process))
@@ -346,7 +369,7 @@ async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> 
         loop.add_signal_handler(number, on_signal)
     if config.stop_with_stdin:
         stop_at_end_of_input(loop, asked_to_stop)
-    process = NodeProcess(config)
+    process = NodeProcess(config, parent)
     starting = loop.create_task(process.start())
     stopping = loop.create_task(asked_to_stop.wait())
     await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -390,13 +413,22 @@ def stop_at_end_of_input(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -
     loop.add_reader(fd, on_readable)
 
 
-def run_node(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> tuple[int, str]:
+def run_node(
+    config: ServerConfig, announce: Callable[[ReadyInfo], None], parent: Parent | None = None
+) -> tuple[int, str]:
     """Run a node in this process. Return the exit code and, if it is not 0, a one-line reason."""
+    return run_service(lambda: serve(config, announce, parent), new_event_loop)
+
+
+def run_service(
+    service: Callable[[], Coroutine[Any, Any, None]], new_loop: Callable[[], asyncio.AbstractEventLoop]
+) -> tuple[int, str]:
+    """Run a node or a supervisor to its end, with the result of `run_node`."""
     log_to_stderr()
     umask = os.umask(0o077)  # RocksDB has no option for the mode of its files
     try:
-        with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(serve(config, announce))
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(service())
     except TxndbError as e:
         return EXIT_CANNOT_START, explain(e)
     except OSError as e:

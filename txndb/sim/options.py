@@ -197,6 +197,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     settings: ClusterSettings = ClusterSettings()
     first_version: int = BINARY_VERSION
     """The cluster version that all nodes run at first. The operator's `upgrade` replaces their programs."""
+    shares_machines: bool = False
+    """Whether the first nodes are placed as processes of three machines (rule G16)."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -260,6 +262,7 @@ def draw_options(
         raft=_draw_raft(derive(seed, "options/log")),
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),
         validate_every_event=_is_small(nodes, clients, seconds),
+        shares_machines=sql and nodes > 3 and derive(seed, "options/machines").random() < 0.25,
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
@@ -322,7 +325,7 @@ def _with_versions(options: WorldOptions) -> WorldOptions:
     )
     return msgspec.structs.replace(
         options,
-        first_version=rng.randrange(1 if is_basic else 3, BINARY_VERSION),
+        first_version=rng.randrange(1 if is_basic and not options.shares_machines else 3, BINARY_VERSION),
         database_kinds=(*options.database_kinds, "upgrade"),
     )
 

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from txndb.cluster.columnar import copies, copy
+from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
@@ -50,6 +51,8 @@ PIECES: Final = (
 """For odd seeds: snapshots of many chunks, which are written in place and resume after an interruption."""
 ONE_IN: Final = 3
 """One in this many seeds runs at the small scale."""
+FEW_PROBES: Final = (Variant(failure_detector, "PROBES", 1),)
+"""For half of the seeds: a small cluster depends on rumours as a large one does."""
 SUSPICIOUS_ONE_IN: Final = 5
 """In one of this many seeds, leaseholders do not wait for a missed heartbeat (`txndb.sim.suspicion`)."""
 SLOW_LEASES_ONE_IN: Final = 7
@@ -64,7 +67,9 @@ def scaled(seed: int) -> Iterator[None]:
     suspicious = SUSPICIOUS if seed % SUSPICIOUS_ONE_IN == 2 else ()
     slow = SLOW_LEASES if seed % SLOW_LEASES_ONE_IN == 5 else ()
     pieces = PIECES if seed % 2 else ()
-    undo = [variant.put() for variant in (*small, *pages, *suspicious, *slow, *pieces, *overloaded(seed))]
+    probes = FEW_PROBES if seed % 4 < 2 else ()
+    variants = (*probes, *small, *pages, *suspicious, *slow, *pieces, *overloaded(seed))
+    undo = [variant.put() for variant in variants]
     try:
         yield
     finally:

@@ -30,6 +30,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.checkers.history import History
+from txndb.cluster.machines import TIER
 from txndb.cluster.policy import Policy
 from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
 from txndb.limits import REPLICATION_FACTOR
@@ -51,7 +52,7 @@ from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
 from txndb.sim.versions import version_ahead
-from txndb.sim.watchers.placement import misplaced
+from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
 from txndb.versions import Since
 from txndb.workloads import MAKERS, Workload
@@ -116,6 +117,8 @@ class World:
         self.hosts = self._machinery(parts).hosts()
         for host in self.hosts:
             host.binary_version = options.first_version
+            if options.shares_machines:
+                host.locality = {**host.locality, TIER: str(host.machine % REPLICATION_FACTOR)}
             self._watch(host)
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
@@ -384,6 +387,8 @@ class World:
             cores[host.machine] = host.core
         nodes = [core.node for core in cores.values() if isinstance(core, NodeCore)]
         if nodes and (wrong := misplaced(nodes, repairs=self.options.settings.node_dead_after < QUIESCE_US)):
+            return wrong
+        if self.phase == "rest" and (wrong := false_suspicion(nodes)):
             return wrong
         digests: dict[int, dict[tuple[int, bytes], list[int]]] = {}
         for machine, core in cores.items():

@@ -32,7 +32,7 @@ def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -
         known.incarnation + 1,
         "elsewhere:1",
         "",
-        known.locality,
+        "region=eu",
         known.host_id,
         0,
         binary_version=BINARY_VERSION,
@@ -41,6 +41,7 @@ def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -
     world.wait(1)
     assert not joining.done()
     assert first.membership.members[NodeId(2)].address == "elsewhere:1"
+    assert first.membership.members[NodeId(2)].locality == "region=eu"
 
 
 @pytest.mark.parametrize("address", ["[::1]", "db..example:7433", "x" * 70 + ":7433", ""])

@@ -1,8 +1,9 @@
 """Pure functions that choose which replica of a range should move where, and which should lead it (G10, G11).
 
-A set of voters is scored by its faults, worst first: replicas on nodes that are dead or leaving, unmet constraints,
-replicas that share a locality. A change must reduce them, or leave them equal and even out counts beyond a margin. No
-state is held between two choices, so a new leader continues where the old one stopped.
+A set of voters is scored by its faults, worst first: replicas on nodes that are dead or leaving, replicas that share a
+machine, unmet constraints, replicas that share a locality. A change must reduce them, or leave them equal and even out
+counts beyond a margin. It never adds a second replica to a machine (G16). No state is held between two choices, so a
+new leader continues where the old one stopped.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from txndb.cluster.machines import machine_of
 from txndb.cluster.policy import Zone, meets
 from txndb.ids import NodeId
 from txndb.raft.quorum import majority_value
@@ -39,6 +41,10 @@ class NodeView(msgspec.Struct):
     replicas: int = 0
     leases: int = 0
     load: int = 0
+
+    @property
+    def machine(self) -> str | NodeId:
+        return machine_of(self.node, self.locality)
 
 
 class Reason(enum.IntEnum):
@@ -72,7 +78,13 @@ def penalty(voters: Sequence[NodeView], zone: Zone) -> tuple[int, ...]:
         )
         for tiers in range(1, TIERS_MAX + 1)
     )
-    return (sum(one.dead for one in voters), sum(one.leaving for one in voters), unmet, *crowding)
+    sharing = len(voters) - len({one.machine for one in voters})
+    return (sum(one.dead for one in voters), sum(one.leaving for one in voters), sharing, unmet, *crowding)
+
+
+def fits(new: NodeView, staying: Sequence[NodeView]) -> bool:
+    """Return whether a node may hold a replica beside these (G16)."""
+    return all(one.machine != new.machine for one in staying)
 
 
 def is_uneven(more: int, fewer: int) -> bool:
@@ -92,10 +104,9 @@ def choose_change(
             voters, key=lambda one: (one.live, penalty(_other_voters(voters, one), zone), -one.replicas)
         )
         return ReplicaChange(Reason.ZONE, NO_NODE, out.node)
-    if not able:
-        return None
-    if len(voters) < zone.num_replicas and not any(one.dead for one in voters):
-        best = min(able, key=lambda one: (penalty([*voters, one], zone), one.replicas))
+    addable = [one for one in able if fits(one, voters)]
+    if addable and len(voters) < zone.num_replicas and not any(one.dead for one in voters):
+        best = min(addable, key=lambda one: (penalty([*voters, one], zone), one.replicas))
         return ReplicaChange(Reason.REPAIR, best.node, NO_NODE)
     return _choose_swap(voters, able, zone, balance)
 
@@ -116,7 +127,10 @@ def _choose_swap(
         out, new = swap
         return penalty([*_other_voters(voters, out), new], zone), new.receiving, new.replicas - out.replicas
 
-    out, new = min(((out, new) for out in voters for new in able), key=after)
+    swaps = [(out, new) for out in voters for new in able if fits(new, _other_voters(voters, out))]
+    if not swaps:
+        return None
+    out, new = min(swaps, key=after)
     if out.dead or out.leaving:
         return ReplicaChange(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
     if not all(one.live for one in voters):
@@ -135,9 +149,10 @@ def change_towards(
     """Return the next step towards exactly these nodes. The leader moves last, as its successor must start over."""
     new = [one for one in wanted if one not in voters]
     out = sorted((one for one in voters if one not in wanted), key=lambda one: one.node == leader)
-    if not new or not out or not all(one.takes for one in wanted):
+    swaps = [(old, one) for old in out for one in new if fits(one, _other_voters(voters, old))]
+    if not swaps or not all(one.takes for one in wanted):
         return None
-    return ReplicaChange(Reason.MERGE, new[0].node, out[0].node)
+    return ReplicaChange(Reason.MERGE, swaps[0][1].node, swaps[0][0].node)
 
 
 def choose_leader(

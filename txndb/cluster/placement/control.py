@@ -60,7 +60,8 @@ class Control:
 
         await self._placement.keeper.change(change)
         zone = self._node.policy.zone_of(table_id)
-        count = sum(map(zone.admits, self._localities()))
+        views = self._placement.store_pool.views().values()
+        count = len({view.machine for view in views if not view.leaving and zone.admits(view.locality)})
         short = count < zone.num_replicas and any(
             options.get(name) for name in ("num_replicas", "constraints")
         )

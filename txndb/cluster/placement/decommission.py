@@ -90,9 +90,11 @@ class Decommissioner:
             v for v in self._store_pool.views().values() if self._store_pool.silent_us(v.node) < AWAY_US
         ]
         staying = [v for v in present if v.node != one and policy.stage(v.node) is DecommissionStage.ACTIVE]
+        if self._store_pool.views()[one].machine in [view.machine for view in staying]:
+            return  # another process of its machine takes its replicas
         for table_id in (0, *sorted(policy.tables.keys() - dropped)):
             zone = policy.zone_of(table_id)
-            count = sum(zone.admits(view.locality) for view in staying)
+            count = len({view.machine for view in staying if zone.admits(view.locality)})
             if count < zone.num_replicas:
                 whose = "the zone of a table" if table_id else "the default zone"
                 raise sql_error(

@@ -47,7 +47,8 @@ def shape_of(
     voters = one.sure_nodes()
     dead = [view.node for view in views_of(voters, views) if view.dead]
     learning = [node for node in map(node_of, one.config.members) if node not in voters]
-    wanted = min(policy.zone_at(one.start).num_replicas, sum(not view.leaving for view in views.values()))
+    machines = {view.machine for view in views.values() if not view.leaving}
+    wanted = min(policy.zone_at(one.start).num_replicas, len(machines))
     missing = max(0, wanted - len(voters) + len(dead))
     return RangeShape(one.range_id, one.start, one.end, leader, voters, dead, learning, missing)
 

@@ -4,6 +4,7 @@
     log/        the Raft log's segments
     engine/     RocksDB
     addresses   JSON: where this node listened last
+    processes/  the other processes of this machine (`txndb.server.disk.machinedir`)
 
 The kernel releases the lock however the process ends, so there is never a stale one to remove.
 
@@ -27,7 +28,8 @@ from txndb.server.disk.files import sync_directory
 
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
-_OURS: Final = frozenset(("LOCK", "log", "engine", "columnar", _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
+PROCESSES: Final = "processes"
+_OURS: Final = frozenset(("LOCK", "log", "engine", "columnar", PROCESSES, _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
 """The names that may be in a data directory. File systems create lost+found in a fresh volume."""
 
 
@@ -92,20 +94,7 @@ class DataDir:
 
     def addresses(self) -> dict[str, str]:
         """Return the addresses that the node last listened on, or none at its first start."""
-        path = self.path / _ADDRESSES
-        try:
-            found = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
-            for address in found.values():
-                parse_address(address)
-        except FileNotFoundError:
-            return {}
-        except OSError as e:
-            raise StoreError(f"cannot read {path}: {e.strerror}") from None
-        except (msgspec.DecodeError, UnicodeDecodeError) as e:
-            raise StoreError(f"{path} is damaged: {e}", hint=_ADDRESSES_HINT) from None
-        except ProtocolError as e:
-            raise StoreError(f"{path} is damaged: {e.message}", hint=_ADDRESSES_HINT) from None
-        return found
+        return read_addresses(self.path)
 
     def remember_addresses(self, addresses: dict[str, str]) -> None:
         """Record the node's addresses atomically."""
@@ -124,6 +113,24 @@ class DataDir:
         ):  # an embedded node creates files with its program's umask, inside private directories
             _make_private(self.path)
         os.close(self._lock_fd)
+
+
+def read_addresses(directory: Path) -> dict[str, str]:
+    """Return the addresses that are recorded in a data directory. This needs no lock."""
+    path = directory / _ADDRESSES
+    try:
+        found = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+        for address in found.values():
+            parse_address(address)
+    except FileNotFoundError:
+        return {}
+    except OSError as e:
+        raise StoreError(f"cannot read {path}: {e.strerror}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as e:
+        raise StoreError(f"{path} is damaged: {e}", hint=_ADDRESSES_HINT) from None
+    except ProtocolError as e:
+        raise StoreError(f"{path} is damaged: {e.message}", hint=_ADDRESSES_HINT) from None
+    return found
 
 
 def _make_private(path: Path) -> None:

@@ -267,7 +267,7 @@ class PgConnection:
         client."""
         message = await handshake.first_message()
         if isinstance(message, frontend.CancelRequest):
-            self._server.cancel(message.process_id, message.secret)
+            await self._server.on_cancel_request(message.process_id, message.secret)
             return False
         try:
             if isinstance(message, Malformed):

@@ -19,7 +19,7 @@ import asyncio
 import hmac
 import secrets
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
@@ -65,6 +65,8 @@ class PgServer:
         )
         self._certificates = certificates
         self.draining = False
+        self.cancel_elsewhere: Callable[[int, int], Awaitable[None]] | None = None
+        """Passes a cancel request on to the other processes behind this SQL address."""
         self._listener: asyncio.Server | None = None
         self._connections: dict[int, PgConnection] = {}
         self._tasks: dict[asyncio.Task[None], PgConnection] = {}
@@ -114,13 +116,19 @@ class PgServer:
         self._tasks[task] = connection
         task.add_done_callback(self._tasks.pop)
 
-    def cancel(self, process_id: int, secret: int) -> None:
-        """Handle a CancelRequest: cancel the connection's statement if the secret matches. No response is sent."""
+    def cancel(self, process_id: int, secret: int) -> bool:
+        """Cancel a connection's statement if the secret matches, and return whether the connection is here."""
         connection = self._connections.get(process_id)
         if connection is not None:
             given, expected = secret.to_bytes(4, "big"), connection.secret.to_bytes(4, "big")
             if hmac.compare_digest(given, expected):
                 connection.cancel_statement()
+        return connection is not None
+
+    async def on_cancel_request(self, process_id: int, secret: int) -> None:
+        """Handle a CancelRequest, to which no response is sent."""
+        if not self.cancel(process_id, secret) and self.cancel_elsewhere is not None:
+            await self.cancel_elsewhere(process_id, secret)
 
     async def drain(self, timeout: float) -> None:
         """Stop listening, let transactions end, then end every connection with 57P01. A COMMIT in flight waits for its

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from msgspec.structs import replace
+
+from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.placement import allocator, replicate_queue
 from txndb.cluster.placement.merge_queue import MergeQueue
+from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.snapshots import OutgoingSnapshot, Pairs
-from txndb.ids import ReplicaId
+from txndb.cluster.wire.messages import Report
+from txndb.ids import NodeId, ReplicaId
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import Config
@@ -68,8 +73,23 @@ def _remove_first(
 async def _stay_frozen(self: MergeQueue, replica: Any, holder: Any) -> None:
     """G14: a frozen range does not ask what became of its merge."""
 
+_on_report, _next_round = StorePool.on_report, FailureDetector.next_round
+
+
+def _never_answer(self: StorePool, sender: NodeId, report: Report) -> bool:
+    """F1: a node reports only to the members that it probes itself."""
+    return _on_report(self, sender, replace(report, is_probe=False))
+
+
+def _believe_rumours(self: FailureDetector, others: Collection[NodeId], *rest: Any) -> None:
+    """F2: the suspects of others become suspects here, whether or not they answer."""
+    _next_round(self, others, *rest)
+    self.suspects |= {one: self._now_us - since_us for one, since_us in self._checked.items() if one in others}
+
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
+    "F1": [Variant(StorePool, "on_report", _never_answer)],
+    "F2": [Variant(FailureDetector, "next_round", _believe_rumours)],
     "G1": [Variant(quorum, "reached", _incoming_only)],
     "G2": [Variant(Raft, "is_settled", lambda self: True)],
     "G4": [Variant(Raft, "may_promote", lambda self, learner: True)],
@@ -78,4 +98,5 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "G10": [Variant(replicate_queue, "choose_change", _remove_first)],
     "G14": [Variant(MergeQueue, "_thaw", _stay_frozen)],
     "G15": [Variant(stale, "readable_ts", lambda state, start, end: state.closed_ts)],
+    "G16": [Variant(allocator, "fits", lambda new, staying: True)],
 }

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.cluster.machines import TIER
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions
@@ -24,6 +25,7 @@ from txndb.ranges.replica import Replica
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.watchers.moments import PollSchedule
+from txndb.sim.watchers.placement import shared_machine
 from txndb.sim.watchers.promises import WatchedReplica
 
 _LOOK_US: Final = 1_000
@@ -156,6 +158,8 @@ class NodeCore:
         self.node.validate()
         if self.node.placement.consistency.differing_count:
             raise InternalError("a check has found replicas that differ")
+        if TIER in self.node.options.locality and (wrong := shared_machine(self.node)):
+            raise InternalError(wrong)
 
     def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
         return self.node.replica_checksums()

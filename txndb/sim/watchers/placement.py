@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from txndb.cluster.machines import count_machines, machine_of
 from txndb.cluster.node import Node
 from txndb.cluster.placement.inventory import cover_all
 from txndb.cluster.policy import DecommissionStage
@@ -11,6 +12,7 @@ from txndb.limits import REPLICATION_FACTOR
 from txndb.raft.core import Raft
 from txndb.raft.types import KIND_CONFIG, Config, Entry, Role
 from txndb.ranges import api
+from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 
 
@@ -60,7 +62,8 @@ def misplaced(nodes: list[Node], *, repairs: bool) -> str:
     policy = max((node.policy for node in nodes), key=lambda one: one.version)
     running = {node.node for node in nodes}
     staying = {one for one in running if policy.stage(one) is DecommissionStage.ACTIVE}
-    able = staying - policy.drained.keys()
+    machines = {node.node: machine_of(node.node, tuple(node.locality.split(","))) for node in nodes}
+    able = {machines[one] for one in staying - policy.drained.keys()}
     repairs = repairs and 2 * len(running) > len(nodes[0].all_members())
     for one in ranges:
         holders = {node.node for node in nodes if node.store.descriptor_of(one.range_id)}
@@ -75,4 +78,23 @@ def misplaced(nodes: list[Node], *, repairs: bool) -> str:
     }
     if repairs and leaving and len(able) >= policy.default.num_replicas:
         return f"nodes have not left: {leaving}"
+    return ""
+
+
+def false_suspicion(nodes: list[Node]) -> str:
+    """Describe a suspicion of a running member, which must end once the network has healed (F1, F2)."""
+    running = {node.node for node in nodes}
+    for node in nodes:
+        if suspects := running.intersection(node.placement.store_pool.detector.suspects):
+            return f"node {node.node} still suspects {sorted(suspects)}"
+    return ""
+
+
+def shared_machine(node: Node) -> str:
+    """Describe a range that this node leads and that has two voters on one machine (G16)."""
+    for replica in node.store.leaders():
+        voters = [node.membership.members.get(node_of(voter)) for voter in replica.raft.config.voters]
+        known = [member for member in voters if member is not None]
+        if count_machines(known) < len(known):
+            return f"placement: range {replica.range_id} has two voters on one machine"
     return ""

@@ -1,0 +1,63 @@
+"""The throughput of `txndb start --processes 2` and of one process, in turns, with pgbench on the same machine."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+
+import psycopg
+
+from txndb.tools.localcluster import LocalNode
+
+ROWS, RANGES, CLIENTS, SECONDS, ROUNDS = 20_000, 4, 16, 2, 3
+KEY = f"\\set id random(0, {ROWS - 200})\n"
+WORKLOADS = {
+    "200 rows, grouped and sorted": "SELECT id % 10, sum(balance), string_agg(upper(name), ',' ORDER BY name DESC) "
+    "FROM accounts WHERE id BETWEEN :id AND :id + 199 GROUP BY 1 ORDER BY 1",
+    "point select": "SELECT balance FROM accounts WHERE id = :id",
+    "single-row update": "UPDATE accounts SET balance = balance + 1 WHERE id = :id",
+}
+
+
+def load(url: str, processes: int) -> None:
+    """Load the table, and wait until its ranges are spread."""
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int, name text)")
+        connection.execute(f"INSERT INTO accounts SELECT i, 0, md5(i::text) FROM generate_series(0, {ROWS}) i")
+        for key in range(ROWS // RANGES, ROWS, ROWS // RANGES):
+            connection.execute(f"ALTER TABLE accounts SPLIT AT VALUES ({key})")
+        connection.execute("ANALYZE")
+        counts = "SELECT count(*) FROM txndb_internal.replicas GROUP BY node_id"
+        while connection.execute(counts).fetchall() != [(RANGES // processes,)] * processes:
+            time.sleep(0.2)
+
+
+def throughput(url: str, statement: str) -> float:
+    command = ["pgbench", "-n", "-M", "prepared", f"-c{CLIENTS}", f"-T{SECONDS}", "-f-", url]
+    done = subprocess.run(command, input=KEY + statement, capture_output=True, text=True, check=True)
+    return float(re.findall(r"tps = ([\d.]+)", done.stdout)[0])
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        urls = []
+        for processes in (1, 2):
+            node = LocalNode(1, Path(directory, str(processes)), ["--processes", str(processes)])
+            node.spawn()
+            stack.callback(node.stop)
+            urls.append(node.wait_ready().sql_url)
+            load(urls[-1], processes)
+        print("| workload | one process, /s | two processes, /s | ratio |\n|---|---|---|---|")
+        for title, statement in WORKLOADS.items():
+            rounds = [[throughput(url, statement) for url in urls] for _ in range(ROUNDS)]
+            one, two = map(median, zip(*rounds, strict=True))
+            print(f"| {title} | {one:,.0f} | {two:,.0f} | {median(b / a for a, b in rounds):.2f} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,107 @@
+"""Probes, suspicion and the comparison of clocks in a cluster too large to ask everybody (rules F1 to F3)."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.cluster.members import failure_detector
+from txndb.cluster.members.failure_detector import PROBES, FailureDetector
+from txndb.cluster.wire.messages import Report
+from txndb.sim.nemesis import both
+from txndb.versions import Since
+
+SECOND = 1_000_000
+
+
+def run_rounds(detectors, rounds, reaches):
+    """Run rounds among detectors whose probes and answers arrive if `reaches` says so."""
+    for _ in range(rounds):
+        for me, detector in detectors.items():
+            detector.next_round(detectors.keys() - {me}, (), SECOND)
+            for other in detector.probed:
+                if reaches(me, other):
+                    detectors[other].on_heard(me, detector.suspects)
+                    detector.on_heard(other, detectors[other].suspects)
+
+
+def hundred(seed):
+    detectors = {node: FailureDetector(Random(seed * 1000 + node)) for node in range(100)}
+    run_rounds(detectors, 30, lambda *_: True)
+    return detectors
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_hundred_nodes_notice_a_silent_one_in_a_few_rounds_and_its_return_in_one(seed):
+    detectors = hundred(seed)
+    assert all(len(one.probed) == PROBES and not one.suspects for one in detectors.values())
+    run_rounds(detectors, 8, lambda *pair: 7 not in pair)
+    others = [one for node, one in detectors.items() if node != 7]
+    assert all(one.suspects.keys() == {7} and 4 * SECOND <= one.suspects[7] <= 8 * SECOND for one in others)
+    run_rounds(detectors, 1, lambda *_: True)
+    assert not any(one.suspects for one in others)
+
+
+def test_one_broken_link_convicts_nobody_else():
+    detectors = hundred(1)
+    run_rounds(detectors, 60, lambda *pair: set(pair) != {1, 2})
+    assert {node: list(one.suspects) for node, one in detectors.items() if one.suspects} == {1: [2], 2: [1]}
+
+
+def test_a_rumour_cannot_make_a_silence_longer_than_it_is():
+    detector = FailureDetector(Random(1))
+    detector.on_heard(2, {})
+    detector.on_heard(3, {2: 500 * SECOND})
+    detector.next_round([2, 3], (), SECOND)
+    detector.next_round([2, 3], (), SECOND)
+    assert detector.suspects[2] == SECOND
+
+
+@pytest.fixture
+def one_probe(monkeypatch):
+    monkeypatch.setattr(failure_detector, "PROBES", 1)
+
+
+def reports_sent(world, monkeypatch, seconds):
+    sent, node = Counter(), world.node(1)
+    send = node.send
+    monkeypatch.setattr(node, "send", lambda to, item: (sent.update([type(item)]), send(to, item)))
+    world.wait(seconds)
+    return sent[Report]
+
+
+@pytest.mark.parametrize(("version", "least", "most"), [(Since.GOSSIP, 10, 25), (Since.GOSSIP - 1, 50, 50)])
+def test_an_idle_node_reports_to_all_only_beside_older_programs(one_probe, monkeypatch, version, least, most):
+    world = LeaseWorld(started=6, machines=6, binary_version=version)
+    world.wait(3)
+    assert least <= reports_sent(world, monkeypatch, 10) <= most
+
+
+def test_a_paused_node_is_replaced_but_one_behind_a_broken_link_is_not(one_probe):
+    world = PlaceWorld(6, rebalance=False)
+    world.network.block(both(1, 2))
+    world.wait(10)
+    assert world.holders() == [[1, 2, 3]]
+    world.network.unblock(both(1, 2))
+    world.pause(3)
+    world.until(lambda: 3 not in world.holders()[0], seconds=12)
+
+
+def test_only_the_node_with_the_wrong_clock_stops_serving(one_probe):
+    world = LeaseWorld(started=6, machines=6)
+    world.hosts[4].clock.jump(5 * SECOND)
+    world.wait(2)
+    for _ in range(20):
+        world.wait(0.5)
+        assert [number for number in range(1, 7) if world.node(number).clock.contradicted] == [5]
+
+
+def test_a_full_disk_is_known_to_all_at_once(monkeypatch):
+    monkeypatch.setattr(failure_detector, "PROBES", 0)
+    world = LeaseWorld()
+    world.wait(2)
+    monkeypatch.setattr(type(world.node(3).store), "has_room", property(lambda store: store.node != 3))
+    world.wait(3)
+    assert world.node(1).store.full_peers == world.node(2).store.full_peers == {3}

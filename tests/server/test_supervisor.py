@@ -1,0 +1,129 @@
+"""`txndb start --processes N` is one service to its operator."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from urllib.request import urlopen
+
+import psycopg
+import pytest
+
+from txndb.server import resources
+from txndb.server.config import ConfigError, parse_processes
+from txndb.tools.localcluster import LocalNode
+
+pytestmark = pytest.mark.process
+
+
+def until(condition):
+    deadline_s = time.monotonic() + 60
+    while True:
+        with suppress(OSError, psycopg.OperationalError):
+            if condition():
+                return
+        assert time.monotonic() < deadline_s
+        time.sleep(0.05)
+
+
+def query(machine, sql):
+    with psycopg.connect(machine.url, autocommit=True) as connection:
+        cursor = connection.execute(sql)
+        return cursor.fetchall() if cursor.description else None
+
+
+def gateways(machine):
+    return {query(machine, "SELECT pg_backend_pid() >> 20")[0][0] for _ in range(4)}
+
+
+def worker_pid(machine, directory):
+    return int((machine.directory / "data" / directory / "LOCK").read_text())
+
+
+def has_ended(pid):
+    try:
+        with open(f"/proc/{pid}/stat") as stat:
+            return stat.read().rpartition(")")[2].split()[0] == "Z"
+    except OSError:
+        return True
+
+
+def refusal(machine, *options):
+    command = [sys.executable, "-m", "txndb.server", "start", "--data", machine.directory / "data", *options]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert ended.returncode == 1
+    return ended.stderr
+
+
+@pytest.fixture
+def machine(tmp_path):
+    node = LocalNode(1, tmp_path, ["--processes", "2"])
+    node.spawn()
+    try:
+        node.wait_ready()
+        yield node
+    finally:
+        node.stop()
+
+
+def test_two_processes_have_one_address_one_health_check_and_one_signal(machine):
+    assert (machine.info.nodes, machine.info.pid) == ((1, 2), machine.process.pid)
+    assert gateways(machine) == {1, 2}
+    with urlopen(f"http://{machine.info.http}/metrics") as answer:
+        assert b'txndb_serving{node="1"} 1.0\ntxndb_serving{node="2"} 1.0' in answer.read()
+    query(machine, "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)")
+    query(machine, "ALTER TABLE t SPLIT AT VALUES (50)")
+    holders = "SELECT array_agg(node_id ORDER BY node_id) FROM txndb_internal.replicas"
+    until(lambda: query(machine, holders) == [([1, 2],)])
+
+    # The cancel request is the next connection, so it reaches the other process.
+    with psycopg.connect(machine.url, autocommit=True) as sleeper, ThreadPoolExecutor() as pool:
+        sleeping = pool.submit(sleeper.execute, "SELECT pg_sleep(60)")
+        with psycopg.connect(machine.url, autocommit=True) as watcher, psycopg.connect(machine.url):
+            asleep = "SELECT 1 FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(60)'"
+            until(lambda: watcher.execute(asleep).fetchall())
+        sleeper.cancel()
+        assert isinstance(sleeping.exception(30), psycopg.errors.QueryCanceled)
+
+    for directory in ("processes/2", "."):
+        pid = worker_pid(machine, directory)
+        os.kill(pid, signal.SIGKILL)
+        until(lambda pid=pid: has_ended(pid) and gateways(machine) == {1, 2})
+        assert query(machine, "SELECT count(*) FROM t") == [(100,)]
+    until(lambda: urlopen(f"http://{machine.info.http}/healthz").close() is None)
+
+    pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
+    assert machine.stop() == 0
+    assert all(map(has_ended, pids))
+    assert "holds the data of 2 processes" in refusal(machine)
+
+
+def test_workers_end_with_a_killed_supervisor_and_one_can_be_decommissioned(machine):
+    query(machine, "CREATE TABLE t AS SELECT 7")
+    assert "process 1: the data directory" in refusal(machine, "--processes", "2", "--sql", "127.0.0.2")
+    pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
+    machine.kill()
+    until(lambda: all(map(has_ended, pids)))
+    machine.spawn()
+    machine.wait_ready()
+    query(machine, "ALTER NODE 2 DECOMMISSION")
+    until((machine.directory / "data/processes/2.decommissioned").exists)
+    assert gateways(machine) == {1}
+    assert query(machine, "TABLE t") == [(7,)]
+
+
+@pytest.mark.parametrize("text", ["0", "-1", "two", "", "257"])
+def test_a_wrong_number_of_processes_is_refused(text):
+    with pytest.raises(ConfigError, match="expected auto, or a number"):
+        parse_processes(text)
+
+
+def test_auto_heeds_the_quota_of_a_container(tmp_path, monkeypatch):
+    monkeypatch.setattr(resources, "_CGROUPS", tmp_path)
+    (tmp_path / "cpu.max").write_text("max 100000\n")
+    assert resources.usable_cores() == len(os.sched_getaffinity(0))
+    (tmp_path / "cpu.max").write_text("150000 100000\n")
+    assert resources.usable_cores() == 1

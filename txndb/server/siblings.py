@@ -1,0 +1,57 @@
+"""Makes the processes of one machine answer as one: a cancel request, the health check and the metrics cover all."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from txndb.cluster.machines import machine_of, machine_of_member
+from txndb.cluster.node import Node
+from txndb.ids import NodeId
+from txndb.server.pg.listener import PgServer
+from txndb.txn.recovery import gather
+
+T = TypeVar("T")
+_CANCEL: Final = "cancel request"
+_METRICS: Final = "metrics"
+
+
+class Siblings:
+    """Asks and answers the other nodes of this machine."""
+
+    def __init__(self, node: Node, pg: PgServer, metrics: Callable[[], dict[str, float]]) -> None:
+        self._node, self._pg, self._metrics = node, pg, metrics
+        self._machine = machine_of(node.node, tuple(node.locality.split(",")))
+        pg.cancel_elsewhere = self._cancel
+        node.member_calls.answer(_CANCEL, tuple[int, int], self._on_cancel)
+        node.member_calls.answer(_METRICS, bool, self._on_metrics)
+
+    def _others(self) -> list[NodeId]:
+        members = self._node.other_members().values()
+        return [member.node for member in members if machine_of_member(member) == self._machine]
+
+    async def _ask(self, subject: str, question: Any, answer: type[T]) -> dict[NodeId, T]:
+        present = self._node.health.present()
+        asked = [one for one in self._others() if one in present]
+        answers = await gather([self._node.member_calls.ask(one, subject, question, answer) for one in asked])
+        return {one: told for one, told in zip(asked, answers, strict=True) if told is not None}
+
+    async def _cancel(self, process_id: int, secret: int) -> None:
+        await self._ask(_CANCEL, (process_id, secret), bool)
+
+    async def _on_cancel(self, key: tuple[int, int]) -> bool:
+        return self._pg.cancel(*key)
+
+    async def metrics(self) -> dict[NodeId, dict[str, float]]:
+        """Return the metrics of each node of this machine that answers."""
+        return {self._node.node: self._metrics(), **await self._ask(_METRICS, True, dict[str, float])}
+
+    async def _on_metrics(self, _: bool) -> dict[str, float]:
+        return {name: float(value) for name, value in self._metrics().items()}
+
+    def why_not_serving(self) -> str:
+        """Return why this machine does not serve in full, or ""."""
+        away = sorted(set(self._others()) - self._node.health.present())
+        return self._node.health.why_not_serving() or (
+            f"node {away[0]} of this machine does not answer" if away else ""
+        )

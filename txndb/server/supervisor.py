@@ -1,0 +1,280 @@
+"""Runs several nodes on one machine as one service: `txndb start --processes N`.
+
+The supervisor stores nothing and runs no SQL. It listens at the SQL address, and passes each new connection to the next
+ready worker (`txndb.server.worker`) in turn. The first worker listens at the HTTP address, and the others join it.
+
+Invariants:
+1. No worker outlives the supervisor for longer than a graceful stop takes, even after SIGKILL.
+2. A worker that ends is restarted, unless it was decommissioned or the machine has not been ready yet. In the last case
+   the whole start fails with the worker's reason.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import os
+import pickle
+import signal
+import socket
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from txndb.cluster.machines import TIER
+from txndb.cluster.members.addresses import parse_address
+from txndb.errors import StoreError
+from txndb.server.config import ConfigError, ServerConfig
+from txndb.server.disk.datadir import read_addresses, write_atomically
+from txndb.server.disk.machinedir import MachineDir
+from txndb.server.environment import stderr_event
+from txndb.server.main import (
+    EXIT_INTERRUPTED,
+    ReadyInfo,
+    bind,
+    join_address,
+    run_service,
+    stop_at_end_of_input,
+)
+from txndb.server.resources import default_cache_bytes, usable_cores
+from txndb.server.worker import Status
+
+BACKLOG: Final = 1024
+RESTART_MIN_S: Final = 0.1
+RESTART_MAX_S: Final = 10.0
+"""The pause before a restart doubles up to this, while the worker keeps ending within this time."""
+
+
+class Worker:
+    """One of the machine's processes, over all its restarts."""
+
+    def __init__(self, number: int, on_change: Callable[[], None]) -> None:
+        self.number, self._on_change = number, on_change
+        self.rpc = self.failure = ""
+        self.ready: ReadyInfo | None = None
+        self.is_decommissioned = False
+        self._process: asyncio.subprocess.Process | None = None
+        self._channel: socket.socket | None = None
+
+    async def run(self, config: ServerConfig, stop: asyncio.Event) -> int:
+        """Run the process until it ends, and return its exit code."""
+        self.failure = ""
+        channel, theirs = socket.socketpair()
+        with channel:
+            with theirs:
+                # In a process group of its own, Ctrl-C at the terminal reaches it only through the supervisor.
+                process = self._process = await asyncio.create_subprocess_exec(
+                    *(sys.executable, "-m", "txndb.server.worker", str(theirs.fileno())),
+                    stdin=asyncio.subprocess.PIPE,
+                    stdout=asyncio.subprocess.PIPE,
+                    pass_fds=[theirs.fileno()],
+                    process_group=0,
+                )
+            assert process.stdin is not None and process.stdout is not None
+            channel.setblocking(False)
+            self._channel = channel
+            process.stdin.write(pickle.dumps((self.number, config)))
+            stopping = asyncio.create_task(stop.wait())
+            stopping.add_done_callback(lambda _: process.stdin and process.stdin.close())
+            async for line in process.stdout:
+                self._on_status(msgspec.json.decode(line, type=Status))
+            self.ready = None
+            stopping.cancel()
+        return await process.wait()
+
+    def _on_status(self, status: Status) -> None:
+        self.rpc, self.ready, self.failure = status.rpc or self.rpc, status.ready, status.failure
+        self.is_decommissioned |= status.is_decommissioned
+        self._on_change()
+
+    def take(self, descriptor: int) -> bool:
+        """Pass a client's connection to the process, and return whether it can take one."""
+        if self.ready is not None and self._channel is not None:
+            with suppress(OSError):
+                return socket.send_fds(self._channel, [b"c"], [descriptor]) > 0
+        return False
+
+    def kill(self) -> None:
+        if self._process is not None:
+            with suppress(ProcessLookupError):
+                self._process.kill()
+
+
+class _PassedOn(asyncio.Protocol):
+    """Gives a new connection to the next worker, before any byte of it is read."""
+
+    def __init__(self, workers: deque[Worker]) -> None:
+        self._workers = workers
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        for _ in range(len(self._workers)):
+            self._workers.rotate(-1)
+            if self._workers[-1].take(transport.get_extra_info("socket").fileno()):
+                break
+        transport.close()
+
+
+class Supervisor:
+    """Starts, restarts and stops the workers of one machine."""
+
+    def __init__(self, config: ServerConfig, directory: MachineDir, processes: int) -> None:
+        self._config, self._directory = config, directory
+        self._changed, self._stop = asyncio.Event(), asyncio.Event()
+        self._workers = [Worker(number, self._changed.set) for number in directory.numbers(processes)]
+        self._tasks: list[asyncio.Task[None]] = []
+        self._listener: asyncio.Server | None = None
+        self._was_ready = False
+        self._failure = ""
+
+    async def serve(self, announce: Callable[[ReadyInfo], None]) -> None:
+        """Run until a signal, or until all workers are decommissioned. Raises `StoreError` if one cannot start."""
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, self._on_signal)
+        if self._config.stop_with_stdin:
+            stop_at_end_of_input(loop, self._stop)
+        stopping = loop.create_task(self._stop.wait())
+        stopping.add_done_callback(lambda _: self._changed.set())
+        try:
+            await self._start(announce)
+            await stopping
+        finally:
+            self._stop.set()
+            if self._listener is not None:
+                self._listener.close()
+            await asyncio.gather(*self._tasks)
+        if self._failure:
+            raise StoreError(self._failure)
+
+    def _on_signal(self) -> None:
+        if self._stop.is_set():
+            for worker in self._workers:
+                worker.kill()
+            os._exit(EXIT_INTERRUPTED)
+        self._stop.set()
+
+    async def _start(self, announce: Callable[[ReadyInfo], None]) -> None:
+        began_s, (first, *others) = time.monotonic(), self._workers
+        remembered = read_addresses(self._directory.path)
+        listeners = self._config.listeners(remembered)
+        shared = self._shared_config(await bind("sql", listeners["sql"], self._bind))
+        configs = [self._config_of(worker, shared, listeners["rpc"].host) for worker in self._workers]
+        self._keep(first, dataclasses.replace(configs[0], http=shared.http or remembered.get("http")))
+        if not await self._until(lambda: bool(first.rpc) or first.is_decommissioned):
+            return
+        for worker, config in zip(others, configs[1:], strict=True):
+            join = tuple(filter(None, (first.rpc, *config.join)))
+            self._keep(worker, dataclasses.replace(config, join=join, init=False))
+        if not await self._until(lambda: all(one.ready or one.is_decommissioned for one in self._workers)):
+            return
+        self._was_ready = True
+        assert self._listener is not None
+        await self._listener.start_serving()
+        if infos := [worker.ready for worker in self._workers if worker.ready is not None]:
+            start_s, nodes = round(time.monotonic() - began_s, 3), tuple(info.node for info in infos)
+            ready = msgspec.structs.replace(infos[0], pid=os.getpid(), start_s=start_s, nodes=nodes)
+            if self._config.ready_file is not None:
+                write_atomically(self._config.ready_file, msgspec.json.encode(ready) + b"\n", 0o644)
+            announce(ready)
+
+    async def _bind(self, host: str, port: int) -> int:
+        turn = deque(self._workers)
+        self._listener = await asyncio.get_running_loop().create_server(
+            lambda: _PassedOn(turn), host, port, backlog=BACKLOG, reuse_address=True, start_serving=False
+        )
+        return int(self._listener.sockets[0].getsockname()[1])
+
+    async def _until(self, is_done: Callable[[], bool]) -> bool:
+        """Wait for a condition on the workers, and return False if the machine stops first."""
+        while not (self._stop.is_set() or is_done()):
+            self._changed.clear()
+            await self._changed.wait()
+        return not self._stop.is_set()
+
+    def _shared_config(self, sql: str) -> ServerConfig:
+        config, count = self._config, len(self._workers)
+        return dataclasses.replace(
+            config,
+            sql=sql,
+            locality={**config.locality, TIER: self._directory.machine_id()},
+            cache_bytes=config.cache_bytes // count if config.cache_bytes else default_cache_bytes(count),
+            ready_file=None,
+            stop_with_stdin=True,
+        )
+
+    def _config_of(self, worker: Worker, shared: ServerConfig, rpc_host: str) -> ServerConfig:
+        """Process N listens N - 1 ports above those that --rpc and --advertise name, or else at a free port."""
+        offset = worker.number - 1
+        if not offset:
+            return shared
+        rpc_port = shared.listeners({})["rpc"].port if shared.rpc else 0
+        advertise = shared.advertise
+        if advertise is not None and ":" in advertise:
+            advertise = _address_above(*parse_address(advertise), offset)
+        return dataclasses.replace(
+            shared,
+            data_dir=self._directory.path_of(worker.number),
+            rpc=_address_above(rpc_host, rpc_port, offset),
+            advertise=advertise,
+            http=shared.http if worker is self._workers[0] else "127.0.0.1:0",
+        )
+
+    def _keep(self, worker: Worker, config: ServerConfig) -> None:
+        task = asyncio.create_task(self._keep_running(worker, config))
+        task.add_done_callback(self._on_worker_gone)
+        self._tasks.append(task)
+
+    def _on_worker_gone(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled() or task.exception() or all(one.is_decommissioned for one in self._workers):
+            self._stop.set()
+
+    async def _keep_running(self, worker: Worker, config: ServerConfig) -> None:
+        pause_s = 0.0
+        while not self._stop.is_set():
+            began_s = time.monotonic()
+            try:
+                code = await worker.run(config, self._stop)
+                why = worker.failure or (f"signal {-code}" if code < 0 else f"exit code {code}")
+            except OSError as error:
+                why = f"it cannot be started: {error.strerror}"
+            if worker.is_decommissioned:
+                self._directory.mark_decommissioned(worker.number)
+                stderr_event(f"process {worker.number} is decommissioned, and is not started again")
+                return
+            if self._stop.is_set():
+                return
+            if not self._was_ready:
+                self._failure = f"process {worker.number}: {why}"
+                self._stop.set()
+                return
+            has_run = time.monotonic() - began_s > RESTART_MAX_S
+            pause_s = RESTART_MIN_S if has_run else min(max(RESTART_MIN_S, 2 * pause_s), RESTART_MAX_S)
+            stderr_event(f"process {worker.number} has ended ({why}), and restarts in {pause_s:g} s")
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._stop.wait(), pause_s)
+
+
+def _address_above(host: str, port: int, offset: int) -> str:
+    if port + offset > 65535:
+        raise ConfigError(f"process {offset + 1} would need port {port + offset}", hint="Choose a lower port.")
+    return join_address(host, port and port + offset)
+
+
+def run_machine(
+    config: ServerConfig, processes: int | None, announce: Callable[[ReadyInfo], None]
+) -> tuple[int, str]:
+    """Run so many nodes, or one for each core, with the result of `txndb.server.main.run_node`."""
+
+    async def serve() -> None:
+        assert config.data_dir is not None
+        directory = MachineDir(config.data_dir)
+        count = processes or max(usable_cores(), len(directory.stored()))
+        await Supervisor(config, directory, count).serve(announce)
+
+    # `_PassedOn` needs a loop that starts to read a connection only after `connection_made`.
+    return run_service(serve, asyncio.SelectorEventLoop)

@@ -1,0 +1,93 @@
+"""A node that runs under `txndb.server.supervisor`: `python -m txndb.server.worker SOCKET`.
+
+It reads its configuration from standard input, and stops when that ends. It writes one `Status` a line to standard
+output. SQL clients arrive as file descriptors on the socket, so the node sees their own addresses and does their TLS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import pickle
+import socket
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from txndb.server import environment
+from txndb.server.cli import GC_THRESHOLDS
+from txndb.server.main import ReadyInfo, run_node
+
+if TYPE_CHECKING:
+    from txndb.server.pg.listener import PgServer
+
+
+class Status(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a worker tells its supervisor. One field is set."""
+
+    rpc: str = ""
+    """The worker has locked its directory, and peers reach it at this address."""
+    ready: ReadyInfo | None = None
+    is_stopping: bool = False
+    is_decommissioned: bool = False
+    failure: str = ""
+
+
+def tell(status: Status) -> None:
+    with suppress(BrokenPipeError):  # the supervisor was killed, and the node is about to stop
+        os.write(sys.stdout.fileno(), msgspec.json.encode(status) + b"\n")
+
+
+class SupervisorLink:
+    """A worker's connection with its supervisor (`txndb.server.main.Parent`)."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel = channel
+        self._attaching: set[asyncio.Task[None]] = set()
+
+    def on_listening(self, rpc: str) -> None:
+        tell(Status(rpc=rpc))
+
+    def on_stopping(self, *, is_decommissioned: bool) -> None:
+        tell(Status(is_stopping=True, is_decommissioned=is_decommissioned))
+
+    def pass_clients_to(self, pg: PgServer) -> None:
+        self._channel.setblocking(False)
+        asyncio.get_running_loop().add_reader(self._channel, self._receive, pg)
+
+    def _receive(self, pg: PgServer) -> None:
+        try:
+            data, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
+        except BlockingIOError:
+            return
+        if not data:
+            asyncio.get_running_loop().remove_reader(self._channel)
+        for descriptor in descriptors:
+            task = asyncio.create_task(_attach(pg, socket.socket(fileno=descriptor)))
+            self._attaching.add(task)
+            task.add_done_callback(self._attaching.discard)
+
+
+async def _attach(pg: PgServer, client: socket.socket) -> None:
+    try:
+        await pg.attach(client)
+    except OSError:  # the client has hung up already
+        client.close()
+
+
+def main() -> int:
+    gc.set_threshold(*GC_THRESHOLDS)
+    number, config = pickle.load(sys.stdin.buffer)
+    environment.log_prefix = f"process {number}: "
+    link = SupervisorLink(socket.socket(fileno=int(sys.argv[1])))
+    code, message = run_node(config, lambda ready: tell(Status(ready=ready)), link)
+    if message:
+        tell(Status(failure=message, is_decommissioned=" is decommissioned." in message))
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())
