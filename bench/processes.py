@@ -28,7 +28,9 @@ def load(url: str, processes: int) -> None:
     """Load the table, and wait until its ranges are spread."""
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int, name text)")
-        connection.execute(f"INSERT INTO accounts SELECT i, 0, md5(i::text) FROM generate_series(0, {ROWS}) i")
+        connection.execute(
+            f"INSERT INTO accounts SELECT i, 0, md5(i::text) FROM generate_series(0, {ROWS}) i"
+        )
         for key in range(ROWS // RANGES, ROWS, ROWS // RANGES):
             connection.execute(f"ALTER TABLE accounts SPLIT AT VALUES ({key})")
         connection.execute("ANALYZE")
@@ -56,7 +58,9 @@ def main() -> None:
         for title, statement in WORKLOADS.items():
             rounds = [[throughput(url, statement) for url in urls] for _ in range(ROUNDS)]
             one, two = map(median, zip(*rounds, strict=True))
-            print(f"| {title} | {one:,.0f} | {two:,.0f} | {median(b / a for a, b in rounds):.2f} |", flush=True)
+            print(
+                f"| {title} | {one:,.0f} | {two:,.0f} | {median(b / a for a, b in rounds):.2f} |", flush=True
+            )
 
 
 if __name__ == "__main__":

@@ -101,7 +101,10 @@ class Cluster:
         return changed_s - began_s
 
     async def work(self, number: int) -> None:
-        session, update = await self.connect(number), "UPDATE accounts SET balance = balance + $1 WHERE id = $2"
+        session, update = (
+            await self.connect(number),
+            "UPDATE accounts SET balance = balance + $1 WHERE id = $2",
+        )
         due_s = self.loop.time()
         while True:
             due_s += self.rng.expovariate(TRANSACTIONS_A_SECOND)

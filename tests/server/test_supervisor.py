@@ -83,7 +83,7 @@ def test_two_processes_have_one_address_one_health_check_and_one_signal(machine)
     with psycopg.connect(machine.url, autocommit=True) as sleeper, ThreadPoolExecutor() as pool:
         sleeping = pool.submit(sleeper.execute, "SELECT pg_sleep(60)")
         with psycopg.connect(machine.url, autocommit=True) as watcher, psycopg.connect(machine.url):
-            asleep = "SELECT 1 FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(60)'"
+            asleep = "SELECT 1 FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'"
             until(lambda: watcher.execute(asleep).fetchall())
         sleeper.cancel()
         assert isinstance(sleeping.exception(30), psycopg.errors.QueryCanceled)

@@ -51,7 +51,9 @@ class Health:
         node, now_us = self._node, self._node.env.time.monotonic_us()
         connected_us = self._connected_us
         if connected_us.keys() != node.live_peers.keys():
-            connected_us = self._connected_us = {peer: connected_us.get(peer, now_us) for peer in node.live_peers}
+            connected_us = self._connected_us = {
+                peer: connected_us.get(peer, now_us) for peer in node.live_peers
+            }
         return {node.node, *connected_us}.difference(
             peer
             for peer, since_us in self._silent_since_us.items()

@@ -50,7 +50,9 @@ class StatisticsPeers:
     def _announce(self, only_counts: bool) -> None:
         """Every node that writes stores its row counts regularly. So only a few others hear of that each time, and they
         then load all that was stored."""
-        self._untold.update(dict.fromkeys(self._detector.probed if only_counts else self._node.other_members()))
+        self._untold.update(
+            dict.fromkeys(self._detector.probed if only_counts else self._node.other_members())
+        )
         self._maybe_tell()
 
     def _maybe_tell(self) -> None:

@@ -76,7 +76,11 @@ def fail(message: str, exit_code: int) -> NoReturn:
     "--set", "settings", multiple=True, metavar="PARAMETER=VALUE", help="A session parameter's default."
 )
 @click.option(
-    "--processes", default="1", show_default=True, metavar="N|auto", help="Nodes to run, to use several cores."
+    "--processes",
+    default="1",
+    show_default=True,
+    metavar="N|auto",
+    help="Nodes to run, to use several cores.",
 )
 @click.option("--stop-with-stdin", is_flag=True, help="Stop when standard input ends.")
 @click.option(
@@ -117,7 +121,9 @@ def start(
     if cache is not None and store == "memory":
         raise click.UsageError("--cache is for --store rocksdb.")
     if processes != "1" and store == "memory":
-        raise click.UsageError("--processes is for --store rocksdb, where a restarted process finds its data.")
+        raise click.UsageError(
+            "--processes is for --store rocksdb, where a restarted process finds its data."
+        )
     try:
         count = configs.parse_processes(processes)
         config = configs.ServerConfig(

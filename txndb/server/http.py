@@ -72,7 +72,8 @@ class HttpSource:
 
 
 class _Collector:
-    """Exposes metrics to Prometheus, with the label `node` for any node but 0. A name that ends in _total is a counter."""
+    """Exposes metrics to Prometheus, with the label `node` for any node but 0. A name that ends in _total is a
+    counter."""
 
     def __init__(self, by_node: Mapping[NodeId, dict[str, float]]) -> None:
         self._by_node = by_node

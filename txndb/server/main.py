@@ -354,7 +354,9 @@ def tune_interpreter() -> None:
     gc.freeze()
 
 
-async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None], parent: Parent | None = None) -> None:
+async def serve(
+    config: ServerConfig, announce: Callable[[ReadyInfo], None], parent: Parent | None = None
+) -> None:
     """Run a node until SIGTERM or SIGINT, or until it is decommissioned."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(exception_handler(end_process))

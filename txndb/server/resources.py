@@ -18,7 +18,9 @@ def default_cache_bytes(processes: int = 1) -> int:
     """Return an eighth of the memory that one node can expect. That is the machine's memory divided by its cores, since
     each core may run a node, or its share of the limit of its container or service if that is lower."""
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    limits = [int(words[0]) // processes for words in _cgroup_values("memory.max", "memory/memory.limit_in_bytes")]
+    limits = [
+        int(words[0]) // processes for words in _cgroup_values("memory.max", "memory/memory.limit_in_bytes")
+    ]
     return max(CACHE_BYTES_MIN, min([machine // max(processes, os.cpu_count() or 1), *limits]) // SHARE)
 
 

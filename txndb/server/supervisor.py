@@ -78,9 +78,10 @@ class Worker:
             assert process.stdin is not None and process.stdout is not None
             channel.setblocking(False)
             self._channel = channel
-            process.stdin.write(pickle.dumps((self.number, config)))
+            stdin = process.stdin
+            stdin.write(pickle.dumps((self.number, config)))
             stopping = asyncio.create_task(stop.wait())
-            stopping.add_done_callback(lambda _: process.stdin and process.stdin.close())
+            stopping.add_done_callback(lambda _: stdin.close())
             async for line in process.stdout:
                 self._on_status(msgspec.json.decode(line, type=Status))
             self.ready = None
@@ -261,7 +262,9 @@ class Supervisor:
 
 def _address_above(host: str, port: int, offset: int) -> str:
     if port + offset > 65535:
-        raise ConfigError(f"process {offset + 1} would need port {port + offset}", hint="Choose a lower port.")
+        raise ConfigError(
+            f"process {offset + 1} would need port {port + offset}", hint="Choose a lower port."
+        )
     return join_address(host, port and port + offset)
 
 

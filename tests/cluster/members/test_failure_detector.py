@@ -37,9 +37,9 @@ def hundred(seed):
 def test_a_hundred_nodes_notice_a_silent_one_in_a_few_rounds_and_its_return_in_one(seed):
     detectors = hundred(seed)
     assert all(len(one.probed) == PROBES and not one.suspects for one in detectors.values())
-    run_rounds(detectors, 8, lambda *pair: 7 not in pair)
+    run_rounds(detectors, 9, lambda *pair: 7 not in pair)
     others = [one for node, one in detectors.items() if node != 7]
-    assert all(one.suspects.keys() == {7} and 4 * SECOND <= one.suspects[7] <= 8 * SECOND for one in others)
+    assert all(one.suspects.keys() == {7} and 4 * SECOND <= one.suspects[7] <= 9 * SECOND for one in others)
     run_rounds(detectors, 1, lambda *_: True)
     assert not any(one.suspects for one in others)
 

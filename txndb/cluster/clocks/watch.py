@@ -2,9 +2,10 @@
 
 A clock's own source can be mistaken about its error, and members that seem to be on one host can have two clocks:
 clones of a running machine have one boot id. Before it serves, a node asks each other member for its time. Then it asks
-a few every second, and all again as soon as one of them disagrees (rule F3). The answer was read between the question and its arrival, so the difference of the two clocks lies
-between (theirs - mine at arrival) and (theirs - mine at asking). Two clocks that are both within E differ by at most 2E
-at any time, however slow the network; so if that interval lies outside of ±2E, one of the two is not within E.
+a few every second, and all again as soon as one of them disagrees (rule F3). The answer was read between the question
+and its arrival, so the difference of the two clocks lies between (theirs - mine at arrival) and (theirs - mine at
+asking). Two clocks that are both within E differ by at most 2E at any time, however slow the network; so if that
+interval lies outside of ±2E, one of the two is not within E.
 
 A node that disagrees with more members than it agrees with, itself counted, stops serving until that changes. So the
 minority fences itself, and a node that reaches too few members to decide continues. Where E stands for one clock a tie
@@ -110,7 +111,9 @@ class ClockWatch:
                 return
         self._judge(await self._ask(list(others.values()), others), others, host_id)
 
-    async def _ask(self, asked: list[Member], others: Mapping[NodeId, Member]) -> list[tuple[ClockReading, bool]]:
+    async def _ask(
+        self, asked: list[Member], others: Mapping[NodeId, Member]
+    ) -> list[tuple[ClockReading, bool]]:
         span_us, asked_us = 2 * self._clock.error_bound_us, self._env.time.monotonic_us()
         addresses = sorted({member.address for member in asked if member.address})
         answers = await asyncio.gather(*[compare(self._env, address, span_us) for address in addresses])

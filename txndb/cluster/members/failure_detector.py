@@ -40,7 +40,7 @@ class FailureDetector:
         self._heard: set[NodeId] = set()
         self._heard_us: dict[NodeId, int] = {}
         self._rumours: dict[NodeId, int] = {}
-        """The suspects of others, with the time at which each is said to have fallen silent."""
+        """The suspects of others, with the longest silence that was reported of each."""
         self._checked: dict[NodeId, int] = {}
         """The rumours that this round's probes check."""
 
@@ -49,7 +49,7 @@ class FailureDetector:
         self._heard.add(sender)
         self.suspects.pop(sender, None)
         for suspect, silent_us in suspects.items():
-            self._rumours[suspect] = min(self._now_us - silent_us, self._rumours.get(suspect, self._now_us))
+            self._rumours[suspect] = max(silent_us, self._rumours.get(suspect, 0))
 
     def next_round(self, others: Collection[NodeId], also: Collection[NodeId], passed_us: int) -> None:
         """Judge the last round's probes, and choose the next ones. The members in `also` are probed out of turn."""
@@ -65,7 +65,7 @@ class FailureDetector:
     def _silent_since_us(self, member: NodeId, began_us: int) -> int:
         own_us = began_us - self.suspects.get(member, 0)
         heard_us = self._heard_us.setdefault(member, own_us)
-        return min(own_us, max(heard_us, self._checked.get(member, own_us)))
+        return min(own_us, max(heard_us, began_us - self._checked.get(member, 0)))
 
     def _next_in_turn(self, others: Collection[NodeId]) -> list[NodeId]:
         if len(others) <= PROBES:

@@ -112,8 +112,8 @@ def choose_change(
 
 
 def _best_of_each_locality(nodes: Sequence[NodeView]) -> list[NodeView]:
-    """Return the emptiest node of each locality that takes replicas. One that is receiving a replica comes last, so that
-    many leaders do not queue at the same node. Among equals the first wins."""
+    """Return the emptiest node of each locality that takes replicas. One that is receiving a replica comes last, so
+    that many leaders do not queue at the same node. Among equals the first wins."""
     best: dict[tuple[str, ...], NodeView] = {}
     for one in sorted((one for one in nodes if one.takes), key=lambda one: (one.receiving, one.replicas)):
         best.setdefault(one.locality, one)

@@ -29,7 +29,9 @@ from txndb.server.disk.files import sync_directory
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
 PROCESSES: Final = "processes"
-_OURS: Final = frozenset(("LOCK", "log", "engine", "columnar", PROCESSES, _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
+_OURS: Final = frozenset(
+    ("LOCK", "log", "engine", "columnar", PROCESSES, _ADDRESSES, f"{_ADDRESSES}.new", "lost+found")
+)
 """The names that may be in a data directory. File systems create lost+found in a fresh volume."""
 
 

@@ -73,6 +73,7 @@ def _remove_first(
 async def _stay_frozen(self: MergeQueue, replica: Any, holder: Any) -> None:
     """G14: a frozen range does not ask what became of its merge."""
 
+
 _on_report, _next_round = StorePool.on_report, FailureDetector.next_round
 
 
@@ -84,7 +85,9 @@ def _never_answer(self: StorePool, sender: NodeId, report: Report) -> bool:
 def _believe_rumours(self: FailureDetector, others: Collection[NodeId], *rest: Any) -> None:
     """F2: the suspects of others become suspects here, whether or not they answer."""
     _next_round(self, others, *rest)
-    self.suspects |= {one: self._now_us - since_us for one, since_us in self._checked.items() if one in others}
+    self.suspects |= {
+        one: self._now_us - since_us for one, since_us in self._checked.items() if one in others
+    }
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {

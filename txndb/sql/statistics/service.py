@@ -175,7 +175,9 @@ class StatisticsService:
                 shared[table_id] = events
         if shared:
             await store_events(self._kv, shared)
-            self.on_stored(all(events and all(isinstance(one, Changes) for one in events) for events in shared.values()))
+            self.on_stored(
+                all(events and all(isinstance(one, Changes) for one in events) for events in shared.values())
+            )
         for table_id, events in batch.items():
             del cache.storing[table_id]
             if not isinstance(catalog.by_id(table_id), TableDesc):
