@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import resource
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -78,7 +79,10 @@ def test_the_soft_limit_is_raised_as_far_as_is_needed(tmp_path: Path) -> None:
     with _node(tmp_path, "-Sn 256") as node:
         limits = Path(f"/proc/{node.info.pid}/limits").read_text().splitlines()
         (files,) = [line.split()[3] for line in limits if line.startswith("Max open files")]
-        assert int(files) == descriptors.RESERVED + CANCELS_MAX + 2 * NodeLimits().connections
+        needed = descriptors.RESERVED + CANCELS_MAX + 2 * NodeLimits().connections
+        assert int(files) == min(
+            needed + descriptors.FURTHER_PEERS, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        )
         assert "room for" not in node.log_path.read_text()
 
 

@@ -29,7 +29,7 @@ _PROCESS: Final = 64
 """The interpreter, event loop, gRPC and listeners: about 30."""
 _PEERS: Final = 64
 """Each peer needs two connections for frames and one for calls; this is enough for about twenty peers."""
-_FURTHER_PEERS: Final = 9_000
+FURTHER_PEERS: Final = 9_000
 """This is room for a thousand peers. It is taken only if the hard limit allows it."""
 _SPLICED: Final = 3
 """A connection that is spliced to gRPC needs the caller's socket and both ends of the internal connection."""
@@ -50,9 +50,9 @@ def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
     fit. Raise `StoreError` if none fits."""
     wanted = RESERVED + CANCELS_MAX + 2 * limits.connections  # as many again may be logging in
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= wanted + _FURTHER_PEERS:
+    if soft == resource.RLIM_INFINITY or soft >= wanted + FURTHER_PEERS:
         return limits
-    files = wanted + _FURTHER_PEERS if hard == resource.RLIM_INFINITY else min(wanted + _FURTHER_PEERS, hard)
+    files = wanted + FURTHER_PEERS if hard == resource.RLIM_INFINITY else min(wanted + FURTHER_PEERS, hard)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
     connections = min(limits.connections, (files - RESERVED - CANCELS_MAX) // 2)
     if connections < 1:
