@@ -26,7 +26,6 @@ def until(condition):
             if condition():
                 return
         assert time.monotonic() < deadline_s
-        time.sleep(0.05)
 
 
 def query(machine, sql):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import gc
 import sys
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import click
 
@@ -88,26 +88,16 @@ def fail(message: str, exit_code: int) -> NoReturn:
 )
 def start(
     data_dir: Path | None,
-    sql: str | None,
-    rpc: str | None,
-    http: str | None,
     advertise: str | None,
     join: str,
     locality: str,
-    certs: Path | None,
-    hba: Path | None,
-    insecure: bool,
-    clock: str,
     store: str,
-    ready_file: Path | None,
     drain_seconds: float,
     limits: tuple[str, ...],
     settings: tuple[str, ...],
-    stop_with_stdin: bool,
-    hold_version: int | None,
-    init: bool,
     cache: str | None,
     processes: str,
+    **as_given: Any,
 ) -> None:
     """Run a node. The first one, without --join, founds a new cluster."""
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
@@ -128,25 +118,15 @@ def start(
         count = configs.parse_processes(processes)
         config = configs.ServerConfig(
             data_dir=data_dir,
-            sql=sql,
-            rpc=rpc,
-            http=http,
             advertise=configs.parse_advertise(advertise) if advertise is not None else None,
             join=configs.parse_join(join),
             locality=configs.parse_locality(locality),
-            insecure=insecure,
-            certs=certs,
-            hba=hba,
-            clock=clock,
             store=store,
-            ready_file=ready_file,
             drain_timeout_s=drain_seconds,
             limits=configs.parse_limits(limits),
             settings=configs.parse_settings(settings),
-            stop_with_stdin=stop_with_stdin,
-            hold_version=hold_version,
-            init=init,
             cache_bytes=configs.parse_cache(cache) if cache is not None else None,
+            **as_given,
         )
     except TxndbError as e:
         fail(explain(e), EXIT_CANNOT_START)

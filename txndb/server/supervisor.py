@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import gc
 import os
 import pickle
 import signal
@@ -79,7 +80,7 @@ class Worker:
             channel.setblocking(False)
             self._channel = channel
             stdin = process.stdin
-            stdin.write(pickle.dumps((self.number, config)))
+            stdin.write(pickle.dumps((self.number, config, gc.get_threshold())))
             stopping = asyncio.create_task(stop.wait())
             stopping.add_done_callback(lambda _: stdin.close())
             async for line in process.stdout:

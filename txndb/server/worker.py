@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from txndb.server import environment
-from txndb.server.cli import GC_THRESHOLDS
 from txndb.server.main import ReadyInfo, run_node
 
 if TYPE_CHECKING:
@@ -79,8 +78,8 @@ async def _attach(pg: PgServer, client: socket.socket) -> None:
 
 
 def main() -> int:
-    gc.set_threshold(*GC_THRESHOLDS)
-    number, config = pickle.load(sys.stdin.buffer)
+    number, config, gc_thresholds = pickle.load(sys.stdin.buffer)
+    gc.set_threshold(*gc_thresholds)
     environment.log_prefix = f"process {number}: "
     link = SupervisorLink(socket.socket(fileno=int(sys.argv[1])))
     code, message = run_node(config, lambda ready: tell(Status(ready=ready)), link)

@@ -262,7 +262,6 @@ def draw_options(
         raft=_draw_raft(derive(seed, "options/log")),
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),
         validate_every_event=_is_small(nodes, clients, seconds),
-        shares_machines=sql and nodes > 3 and derive(seed, "options/machines").random() < 0.25,
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
@@ -287,7 +286,13 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
 
 def _with_later_actions(options: WorldOptions) -> WorldOptions:
     """Add the operator actions that are drawn from streams of their own."""
-    return _with_versions(_with_late_write(_with_feed(options)))
+    return _with_versions(_with_machines(_with_late_write(_with_feed(options))))
+
+
+def _with_machines(options: WorldOptions) -> WorldOptions:
+    """Let the nodes of some larger clusters share three machines."""
+    shares = options.nodes > 3 and derive(options.seed, "options/machines").random() < 0.25
+    return msgspec.structs.replace(options, shares_machines=shares)
 
 
 def _with_feed(options: WorldOptions) -> WorldOptions:
