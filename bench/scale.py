@@ -173,7 +173,7 @@ def main() -> None:
         lines.append(table_row(size))
         print(lines[-1], flush=True)
     if options.write is not None:
-        replace_between(options.write, "scale", "\n".join(lines))
+        replace_between(options.write, "scale", "\n".join(lines) + "\n")
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ class Setting:
             self.world.at(number, "SELECT * FROM t")
 
     def run(self) -> None:
-        rng = Random(1)
+        rng = Random(2)
         for _ in range(RACES):
             self.world.run(self.race.act(rng))
             for number in (1, 2, 3):
