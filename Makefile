@@ -70,6 +70,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/overload.py --nodes 3
 	$(BIN)/python bench/scale.py
 	$(BIN)/python bench/processes.py
+	$(BIN)/python bench/sharding.py
 	$(BIN)/python bench/catalog.py
 	$(BIN)/python bench/costs.py
 	$(BIN)/python bench/analytics.py

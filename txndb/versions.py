@@ -101,3 +101,5 @@ class Since:
     """Leaseholders answer `ReadIndex`, and nodes run queries on their columnar copies for each other."""
     GOSSIP: Final = 9
     """A node probes only a few members a second, and they answer (rule F1)."""
+    HASH_SHARDING: Final = 9
+    """The keys of an index may begin with a bucket."""

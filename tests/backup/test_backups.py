@@ -311,3 +311,16 @@ def test_disabled_foreign_keys_stay_disabled(one, other, tmp_path, target):
     other.execute(f"RESTORE TABLE p FROM '{tmp_path}'")
     other.execute("CREATE TABLE c (k int REFERENCES p); INSERT INTO c VALUES (1)")
     assert code(other, "DELETE FROM p") == "23503"
+
+
+def test_hash_sharded_keys_are_restored_with_their_ranges(one, other, tmp_path):
+    one.execute(
+        "CREATE TABLE t (k int PRIMARY KEY WITH (bucket_count = 3), v int UNIQUE WITH (bucket_count = 2))"
+    )
+    one.execute("INSERT INTO t SELECT i, -i FROM generate_series(1, 50) i")
+    one.execute(f"BACKUP TABLE t INTO '{tmp_path}'")
+    other.execute("CREATE TABLE shifts_ids ()")
+    other.execute(f"RESTORE TABLE t FROM LATEST IN '{tmp_path}'")
+    assert rows(other, "SELECT v FROM t ORDER BY k LIMIT 2") == [(-1,), (-2,)]
+    assert rows(other, "SELECT t FROM t WHERE v = -7") == rows(one, "SELECT t FROM t WHERE k = 7") != []
+    assert len(rows(other, "SHOW RANGES FROM TABLE t")) == 3

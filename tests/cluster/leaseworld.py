@@ -53,6 +53,7 @@ class LeaseWorld:
         policy: Policy = Policy(),
         localities: Sequence[str] = (),
         raft: RaftOptions = RaftOptions(),
+        network: NetworkOptions = NetworkOptions(),
     ) -> None:
         """A `seed` divisible by three puts each node on a host of its own. The last nodes may begin later: `join`. All
         run a program that speaks this version."""
@@ -61,7 +62,7 @@ class LeaseWorld:
         rules = ExitStack()
         _unburied.append((self.loop, rules))
         rules.enter_context(without(canaries))
-        self.network = Network(self.loop, derive(1, "net"), NetworkOptions(), Trace(), canaries)
+        self.network = Network(self.loop, derive(1, "net"), network, Trace(), canaries)
         self.hosts = Machinery(
             network=self.network,
             parts=node_parts(),
@@ -74,7 +75,7 @@ class LeaseWorld:
             outcome_ttl_us=OUTCOME_TTL_US,
         ).hosts()
         for host in self.hosts:
-            host.binary_version = binary_version
+            host.binary_version, host.locality = binary_version, network.locality(host.machine)
         for host, locality in zip(self.hosts, localities, strict=False):
             host.locality = parse_locality(locality)
         for number in range(1, started + 1):

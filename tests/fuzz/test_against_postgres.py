@@ -47,6 +47,7 @@ def test_seeds(servers: Servers) -> None:
 def test_every_plan_gives_the_same_rows(servers: Servers) -> None:
     counts: Counter[str] = Counter()
     for seed in seeds(15)[::5]:  # a seed has more work than others
+        servers.sharded = not servers.sharded and bool(counts)  # every second one
         if difference := PlanTrial(servers, seed, counts).run():
             pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts

@@ -4,7 +4,7 @@ import socket
 import threading
 from contextlib import closing
 
-from txndb.testing.proxy import FaultProxy
+from txndb.tools.proxy import FaultProxy
 
 
 def test_nothing_overtakes_when_a_delay_ends():

@@ -22,11 +22,13 @@ from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.ids import NodeId
 from txndb.sql.backup.archive import Location
+from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.legacy import load_resolved
 from txndb.sql.executor import scan_spec
 from txndb.sql.executor.memory import Budget
+from txndb.sql.session.block import reading
 from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.planning.asof import follower_function
@@ -53,6 +55,8 @@ class SqlNode:
         self._node, self._detector = node, placement.store_pool.detector
         self.control = Control(node, placement, follower_reads)
         self._collecting = self._started = False
+        self._bucket_starts: set[bytes] = set()
+        """The buckets that are known to begin a range."""
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
         rand, time = node.env.rand, node.env.time
         virtual = system_schemas()
@@ -161,10 +165,23 @@ class SqlNode:
             work = partial(collect_garbage, self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
             await self.services.scheduler.in_background(work)
             await migrate_definitions(self.services, self._node.env.event)
+            await self._split_buckets()
         except (RetryError, UnavailableError) as error:
             self._node.env.event(f"collecting dropped tables waits: {error.message}")
         finally:
             self._collecting = False
+
+    async def _split_buckets(self) -> None:
+        """Split hash-sharded indexes at their buckets, in case the node that created one has failed to."""
+        if self._node.version_in_use < Since.HASH_SHARDING:
+            return
+        with reading(self.services, None) as block:
+            catalog = await block.catalog_for()
+        starts = {key for one in catalog.descriptors.values() for key in bucket_starts(catalog, one)}
+        self._bucket_starts &= starts
+        for key in sorted(starts - self._bucket_starts):
+            await self.split(key)
+            self._bucket_starts.add(key)
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
         """Let the ranges of a dropped table or index be merged away, and remove a dropped table's zone."""
@@ -184,6 +201,8 @@ class SqlNode:
         self.tracer.on_time()
         self.services.sessions.update_tenants(self.leases.current_catalog())
         self.services.scheduler.forget_tenants(self.services.sessions.tenants)
+        for renewal in self.services.sequences.renewals():
+            self._node.spawn(renewal, "sequence lease")
         if self._started:
             self.statistics.on_time()
             self.columnar.on_time()

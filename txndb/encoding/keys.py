@@ -27,6 +27,9 @@ The engine's key space, by first byte:
                                            interleave whatever the keys are (one may be a prefix of another)
 User keys, by first byte: 05 meta, 08 system, 10 tables (`index_prefix`); `KEY_MIN` <= user key < `KEY_MAX`.
 
+A hash-sharded index has an int element, the bucket, before its columns: `bucket_of` the bytes of their elements. Equal
+values have equal bytes, and so one bucket.
+
 What it does not do: collations other than "C"; scale of a Decimal (1.0 and 1.00 are one key; the row keeps it).
 """
 
@@ -35,7 +38,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 from txndb.encoding.generated import define
 
@@ -85,6 +89,13 @@ Encoder = Callable[[Sequence[Any]], bytes]
 Decoder = Callable[[bytes, int], tuple[Any, ...]]
 Form = Callable[[Any], Any]
 """From a value to what stands in a key for it, of a kind that has an order."""
+
+
+class Sharding(NamedTuple):
+    """Spreads keys over `buckets` by the hash of their first `columns` elements."""
+
+    buckets: int
+    columns: int
 
 
 # ---- elements ------------------------------------------------------------------------------------------------------
@@ -173,6 +184,18 @@ _ENCODERS: Final[dict[str, Callable[[Any], bytes]]] = {
 # ---- tuples --------------------------------------------------------------------------------------------------------
 
 
+def bucket_of(elements: bytes, buckets: int) -> int:
+    """Return the bucket of encoded key columns. This is a stored format, and must never change.
+
+    A CRC is linear, so values in regular steps could miss buckets. Knuth's multiplicative hash mixes its bits."""
+    return (crc32(elements) * 0x9E3779B1 & 0xFFFFFFFF) * buckets >> 32
+
+
+def bucket_prefixes(prefix: bytes, buckets: int) -> list[bytes]:
+    """Return the prefix of each bucket of an index."""
+    return [prefix + encode_int(bucket) for bucket in range(buckets)]
+
+
 def key_encoder(
     kinds: Sequence[str],
     descending: Sequence[bool] = (),
@@ -181,6 +204,7 @@ def key_encoder(
     positions: Sequence[int] = (),
     padded: Sequence[bool] = (),
     forms: Sequence[Form | None] = (),
+    sharding: Sharding | None = None,
 ) -> Encoder:
     """An encoder of tuples whose elements have `kinds` (of `KINDS`), generated once per index: the result is
     `prefix` and the elements. `descending` may be empty (all ascending). Encoders for a shorter list of kinds yield
@@ -189,8 +213,8 @@ def key_encoder(
     With `positions` it takes the elements out of a row; those that are `padded` lose the blanks at their end, and of
     those that have a form the key holds what that function gives."""
     lines = _tuple_source(kinds, descending, positions, padded, forms)
-    text = ["def encode(values):", *lines, f"    return {_joined(kinds)}"]
-    encode: Encoder = define("\n".join(text), _scope(prefix, forms), "encode")
+    text = ["def encode(values):", *lines, f"    return {_joined(kinds, sharding)}"]
+    encode: Encoder = define("\n".join(text), _scope(prefix, forms, sharding), "encode")
     return encode
 
 
@@ -202,28 +226,38 @@ def keys_encoder(
     positions: Sequence[int],
     padded: Sequence[bool],
     forms: Sequence[Form | None] = (),
+    sharding: Sharding | None = None,
 ) -> Callable[[Sequence[Sequence[Any]]], list[bytes]]:
     """As `key_encoder`, of many rows by one call."""
     lines = _tuple_source(kinds, descending, positions, padded, forms)
     text = ["def encode(rows):", "  keys = []", "  add = keys.append", "  for values in rows:"]
-    text += [*lines, f"    add({_joined(kinds)})", "  return keys"]
+    text += [*lines, f"    add({_joined(kinds, sharding)})", "  return keys"]
     encode: Callable[[Sequence[Sequence[Any]]], list[bytes]] = define(
-        "\n".join(text), _scope(prefix, forms), "encode"
+        "\n".join(text), _scope(prefix, forms, sharding), "encode"
     )
     return encode
 
 
-def _scope(prefix: bytes, forms: Sequence[Form | None]) -> dict[str, Any]:
+def _scope(prefix: bytes, forms: Sequence[Form | None], sharding: Sharding | None) -> dict[str, Any]:
     """The names that generated encoders use."""
     scope: dict[str, Any] = {f"encode_{kind}": encoder for kind, encoder in _ENCODERS.items()}
     scope.update(prefix=prefix, NULL=NULL, NULL_DESC=NULL_DESC, SMALL=_SMALL, INVERT=_INVERT)
     scope.update(TWO=_TWO, THREE=_THREE, FOUR=_FOUR)
     scope |= {f"form{i}": form for i, form in enumerate(forms)}
+    if sharding is not None:
+        scope.update(prefixes=bucket_prefixes(prefix, sharding.buckets), bucket_of=bucket_of)
     return scope
 
 
-def _joined(kinds: Sequence[str]) -> str:
-    return " + ".join(["prefix", *(f"v{i}" for i in range(len(kinds)))])
+def _joined(kinds: Sequence[str], sharding: Sharding | None) -> str:
+    names = [f"v{i}" for i in range(len(kinds))]
+    if sharding is None:
+        return " + ".join(["prefix", *names])
+    buckets, count = sharding
+    if len(kinds) < count:
+        raise ValueError("the bucket depends on all columns of the index")
+    bucket = f"prefixes[bucket_of(hashed := {' + '.join(names[:count])}, {buckets})]"
+    return " + ".join([bucket, "hashed", *names[count:]])
 
 
 def _tuple_source(

@@ -802,6 +802,13 @@ class Raft:
         if peer.acked_us < sent_us <= now_us and sent_us >= self._lease_floor_us:
             peer.acked_us = sent_us
             self._lease_us = None
+            if not 0 < peer.round_trip_us <= now_us - sent_us:
+                peer.round_trip_us = now_us - sent_us
+
+    def is_quorum_within(self, round_trip_us: int) -> bool:
+        """On the leader, whether a majority has answered within this time at least once, or not at all yet."""
+        far = [peer.replica for peer in self._peers if peer.round_trip_us > round_trip_us]
+        return quorum.holds(self.config, lambda voter: voter not in far)
 
     def _has_active_quorum(self, window_us: int) -> bool:
         """Whether a majority was heard from within the window."""

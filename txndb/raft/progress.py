@@ -43,6 +43,7 @@ class Progress:
         "next",
         "probe_sent",
         "replica",
+        "round_trip_us",
         "state",
     )
 
@@ -64,6 +65,8 @@ class Progress:
         """When the peer last showed a sign of life. Check-quorum is based on it."""
         self.heard_us = now_us
         """When the peer last sent a message itself."""
+        self.round_trip_us = 0
+        """The shortest time in which the peer has acknowledged a message, or 0 if it has acknowledged none."""
 
     def may_send(self, inflight_max: int, bytes_max: int) -> bool:
         """Return whether an append with entries may be sent now. If none is in flight, it may have any size."""

@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META, STATISTICS
 from txndb.errors import DiskFullError, InternalError
-from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.ids import NodeId, RangeId, ReplicaId, make_timestamp
 from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.raft import quorum
 from txndb.raft.core import Raft
@@ -58,6 +58,9 @@ from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
+NEAR_US = 10_000
+DISTANT_AWAKE_US = 30_000_000
+"""Waking costs a round trip to a quorum. Where that exceeds `NEAR_US`, a range stays awake this long after a write."""
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
 RAFT_READY = RaftReady()
 PAUSE_US_MAX = 500_000
@@ -225,6 +228,11 @@ class Replica:
         """Quiesce an idle range that is fully replicated: it stops its heartbeats, and then has no lease (L3)."""
         leaseholder = self.leaseholder
         if leaseholder is not None and len(self.raft.config.voters) > 1 and leaseholder.is_at_rest():
+            is_recent = leaseholder.state.max_applied_ts > self._clock.earliest() - make_timestamp(
+                DISTANT_AWAKE_US
+            )
+            if is_recent and not self.raft.is_quorum_within(NEAR_US):
+                return
             absent = [one for one in self.raft.config.members if node_of(one) in self._room.absent]
             if self.raft.quiesce(absent):
                 self.out.append(RAFT_READY)

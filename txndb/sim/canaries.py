@@ -25,7 +25,7 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.sim.options import LATE_WRITE, SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.options import LATE_WRITE, SHARD, SQL_WORKLOADS, WORKLOADS, WorldOptions
 from txndb.sim.overload import overloaded
 from txndb.sim.run import Request, commit, run_seed
 from txndb.sim.world import Report
@@ -146,6 +146,7 @@ CANARIES: Final = tuple(
         ("G16", "two processes of one machine may hold the same range", ("move", "zone")),
         ("F1", "a probe is not answered"),
         ("F2", "a member is suspected on the word of others", DEPOSED),
+        ("H2", "a merge of buckets emits all that it has read", (), (SHARD,)),
         ("snapshot-moment", "every read of a snapshot takes a timestamp of its own"),
         ("sequence-unlocked", "a block of a sequence's numbers is taken without locking the sequence"),
         ("sequence-kept", "setval() does not recall the blocks of nodes", (), ("restarts",)),

@@ -23,7 +23,7 @@ from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.seeds import derive
-from txndb.versions import BINARY_VERSION
+from txndb.versions import BINARY_VERSION, Since
 
 CATEGORIES: Final = ("crash", "net", "disk", "clock")
 DATABASE: Final = "database"
@@ -82,6 +82,9 @@ EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
 }
 SCHEMA_RACE: Final = "schema_race"
 LATE_WRITE: Final = "late_write"
+SHARD: Final = "shard"
+"""A run with this action has hash-sharded indexes from its start."""
+SHARD_SHARE: Final = 0.12
 SQL_DATABASE_KINDS: Final = (
     "schema",
     "old_read",
@@ -152,6 +155,10 @@ MOVED: Final = "moved"
 """The fault that moves a data directory to another host. That raises E, which needs every member (rule T1), so no run
 with it loses a machine. It is drawn from its own stream, and only for real nodes."""
 ELSEWHERE_US: Final = 40_000
+REGIONS_SHARE: Final = 0.1
+REGION_DELAY_US_MAX: Final = 50_000
+REGION_FAULTS: Final = {"crash": "region_down", "net": "region_cut"}
+REGION_FAULT_WEIGHT: Final = 3
 
 
 class Fault(msgspec.Struct, frozen=True, array_like=True):
@@ -223,8 +230,7 @@ def draw_options(
     stream of its own.
     """
     rng = derive(seed, "options")
-    drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
-    drawn_workload = rng.choice(WORKLOADS)
+    drawn_nodes, drawn_workload = rng.choice((3, 3, 4, 5, 5, 6, 7)), rng.choice(WORKLOADS)
     allowed = FAULTS if faults == "all" else () if faults == "none" else tuple(faults.split(","))
     used = tuple(kind for kind in CATEGORIES if (rng.random() < 0.75 or faults == kind) and kind in allowed)
     kinds = _draw_kinds(rng, seed, used, sql=sql)
@@ -265,7 +271,8 @@ def draw_options(
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
-    return _with_rare(options, used) if rare else options
+    options = _with_rare(options, used) if rare else options
+    return _with_regions(options, used) if sql else options
 
 
 def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
@@ -286,13 +293,24 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
 
 def _with_later_actions(options: WorldOptions) -> WorldOptions:
     """Add the operator actions that are drawn from streams of their own."""
-    return _with_versions(_with_machines(_with_late_write(_with_feed(options))))
+    return _with_sharding(_with_versions(_with_machines(_with_late_write(_with_feed(options)))))
 
 
 def _with_machines(options: WorldOptions) -> WorldOptions:
     """Let the nodes of some larger clusters share three machines."""
     shares = options.nodes > 3 and derive(options.seed, "options/machines").random() < 0.25
     return msgspec.structs.replace(options, shares_machines=shares)
+
+
+def _with_sharding(options: WorldOptions) -> WorldOptions:
+    """Add hash-sharded indexes to some runs whose cluster version has them."""
+    if derive(options.seed, SHARD).random() >= SHARD_SHARE or options.first_version < Since.HASH_SHARDING:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (SHARD,) * max(1, len(options.database_kinds) // 2),
+        database_every_us=min(options.database_every_us, 600_000),
+    )
 
 
 def _with_feed(options: WorldOptions) -> WorldOptions:
@@ -360,6 +378,21 @@ def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
             range_merge_after=rng.choice((1, 500_000)),
             consistency_check_interval=rng.choice((0, 4_000_000)),
         ),
+    )
+
+
+def _with_regions(options: WorldOptions, used: tuple[str, ...]) -> WorldOptions:
+    """Put the machines of some runs into three regions. A round trip stays well below the election timeout."""
+    rng = derive(options.seed, "options/regions")
+    if rng.random() >= REGIONS_SHARE:
+        return options
+    most_us = min(REGION_DELAY_US_MAX, options.raft.election_min_us // 10)
+    a, b, c = (rng.randrange(most_us // 5, most_us) for _ in range(3))
+    faults = [kind for category, kind in REGION_FAULTS.items() if category in used]
+    return msgspec.structs.replace(
+        options,
+        network=msgspec.structs.replace(options.network, regions_us=((0, a, b), (a, 0, c), (b, c, 0))),
+        fault_kinds=(*options.fault_kinds, *faults * REGION_FAULT_WEIGHT),
     )
 
 
@@ -512,4 +545,5 @@ def _draw_client(seed: int, *, sql: bool) -> ClientOptions:
 
 def calm(options: WorldOptions) -> NetworkOptions:
     """The network after healing: the seed's delays, without losses."""
-    return NetworkOptions(latency_mean_us=min(options.network.latency_mean_us, 1_000))
+    network = options.network
+    return NetworkOptions(latency_mean_us=min(network.latency_mean_us, 1_000), regions_us=network.regions_us)

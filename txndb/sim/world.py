@@ -113,13 +113,15 @@ class World:
         self.history = History()
         wires = derive(options.seed, "network")
         calls = derive(options.seed, "network/calls")
-        self.network = Network(self.loop, wires, calm(options), self.trace, options.canaries, calls)
+        # Regions move apart after the set-up, which at the small scale takes a round trip for each row.
+        near = msgspec.structs.replace(calm(options), regions_us=())
+        self.network = Network(self.loop, wires, near, self.trace, options.canaries, calls)
         self.hosts = self._machinery(parts).hosts()
         for host in self.hosts:
             host.binary_version = options.first_version
+            self._watch(host)
             if options.shares_machines:
                 host.locality = {**host.locality, TIER: str(host.machine % REPLICATION_FACTOR)}
-            self._watch(host)
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
         self.workload: Workload = MAKERS[options.workload](derive(options.seed, "workload"))
@@ -151,6 +153,7 @@ class World:
 
     def _watch(self, host: SimHost) -> None:
         host.on_fatal, host.on_ready, host.on_end = self._on_fatal, self._on_ready, self._on_end
+        host.locality = self.options.network.locality(host.machine)
 
     def _add_host(self) -> None:
         host = SimHost(self.hosts[0].shared, len(self.hosts) + 1, [one.address for one in self.hosts])

@@ -9,11 +9,8 @@ Invariant: `close` (or the end of the `with` block) stops everything that was st
 
 from __future__ import annotations
 
-import contextlib
 import os
-import random
 import signal
-import socket
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -22,14 +19,11 @@ from types import TracebackType
 from typing import Final, Self
 
 from txndb.client.connection import Connection, connect
-from txndb.errors import StoreError
-from txndb.testing.proxy import FaultProxy, Link
-from txndb.testing.retryfilter import FailurePlan
-from txndb.tools.localcluster import LocalNode, wait_replicated
+from txndb.tools.localcluster import HOST, LocalNode, free_port, wait_replicated
+from txndb.tools.proxy import FaultProxy, Link
+from txndb.tools.retryfilter import FailurePlan
 
-HOST: Final = "127.0.0.1"
 ERROR_BOUND_US: Final = 100_000
-_PORTS: Final = range(15_000, 32_000)
 FAKETIME: Final = Path("faketime/libfaketimeMT.so.1")
 LIBRARIES: Final = ("/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/local/lib", "/usr/lib")
 
@@ -231,16 +225,6 @@ class RealCluster:
 
     def _note(self, text: str) -> None:
         self.story.append(f"{time.monotonic() - self._began:8.3f} {text}")
-
-
-def free_port() -> int:
-    """Return a port that was free a moment ago. It is below the ephemeral range, so no outgoing connection takes it
-    before its node starts or while the node is down."""
-    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
-        with socket.socket() as sock, contextlib.suppress(OSError):
-            sock.bind((HOST, port))
-            return port
-    raise StoreError(f"no port from {_PORTS[0]} to {_PORTS[-1]} is free")
 
 
 def faketime_library() -> Path | None:

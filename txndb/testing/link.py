@@ -27,7 +27,7 @@ from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.loop import VirtualLoop
-from txndb.testing.retryfilter import RetryFilter
+from txndb.tools.retryfilter import RetryFilter
 
 WIRE_US: Final = 60
 ANSWER_TIMEOUT_US: Final = 120_000_000

@@ -44,7 +44,7 @@ from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
 from txndb.testing.link import Link, SimulatedWire
-from txndb.testing.retryfilter import FailurePlan, RetryFilter
+from txndb.tools.retryfilter import FailurePlan, RetryFilter
 
 STEP_US: Final = 1_000
 READY_BOUND_US: Final = 60_000_000

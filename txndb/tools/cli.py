@@ -20,6 +20,7 @@ from txndb.server.cli import fail
 @click.option("--no-kill", is_flag=True, help="Leave the leader alone.")
 @click.option("--grow", is_flag=True, help="Another story: grow to five nodes, lose one for good, heal.")
 @click.option("--analytics", is_flag=True, help="Another story: a live report from columnar copies.")
+@click.option("--regions", is_flag=True, help="Another story: three distant regions, of which one is lost.")
 @click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 @click.option("-e", "execute", metavar="SQL", help="Run SQL on the cluster afterwards, instead of the shell.")
@@ -34,6 +35,7 @@ def demo(
     secure: bool,
     grow: bool,
     analytics: bool,
+    regions: bool,
 ) -> None:
     """A cluster of real processes loses its leader under load and keeps every cent."""
     from txndb.client import Error
@@ -42,16 +44,21 @@ def demo(
     from txndb.server.main import explain
     from txndb.tools.demo_cli import run_demo
 
-    if grow and (nodes != 3 or no_kill):
+    stories = [
+        name for name, on in (("--analytics", analytics), ("--grow", grow), ("--regions", regions)) if on
+    ]
+    if len(stories) > 1:
+        raise click.UsageError(f"{' and '.join(stories)} are different stories: choose one.")
+    if (grow or regions) and (nodes != 3 or no_kill):
         raise click.UsageError(
-            "--grow begins with three nodes and kills one: leave out --nodes and --no-kill."
+            f"{stories[0]} begins with three nodes and kills one: leave out --nodes and --no-kill."
         )
-    if analytics and grow:
-        raise click.UsageError("--analytics and --grow are different stories: choose one.")
+    if regions and sys.platform != "linux":
+        fail("--regions needs Linux, where its proxy can tell which node has opened a connection", 1)
     if analytics and not is_installed():
         fail("--analytics needs columnar copies: pip install 'txndb[columns]'", 1)
     try:
-        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, grow, analytics)
+        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, grow, analytics, regions)
     except TxndbError as e:
         fail(explain(e), 1)
     except Error as e:

@@ -55,6 +55,18 @@ class ReportResult(msgspec.Struct, frozen=True):
     rows_ms: float
 
 
+class RegionResult(msgspec.Struct, frozen=True):
+    """The median latencies of one region's client in one phase of `--regions`."""
+
+    phase: str
+    region: str
+    round_trip_ms: int
+    """The round trip to the nearest other region that is up."""
+    commit_ms: float
+    read_ms: float
+    follower_read_ms: float
+
+
 class DemoResult(msgspec.Struct, frozen=True, omit_defaults=True):
     """The results of one run, which `--json` prints."""
 
@@ -74,6 +86,7 @@ class DemoResult(msgspec.Struct, frozen=True, omit_defaults=True):
     nodes: int
     killed_node: int
     report: ReportResult | None = None
+    regions: tuple[RegionResult, ...] = ()
 
 
 @dataclass

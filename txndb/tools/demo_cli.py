@@ -31,26 +31,34 @@ def run_demo(
     secure: bool = False,
     grow: bool = False,
     analytics: bool = False,
+    regions: bool = False,
 ) -> bool:
     """Run the command `demo`, and return whether its checks passed."""
     from txndb.tools.keyring import Keyring
     from txndb.tools.localcluster import LocalCluster
+    from txndb.tools.regions import RegionalCluster
 
     directory = Path(tempfile.mkdtemp(prefix="txndb-demo-"))
     if not as_json:
         click.echo(f"Starting {nodes} node{'s' if nodes > 1 else ''} …")
     ok = False
     try:
-        with LocalCluster(
-            directory, nodes, keyring=Keyring(directory / "certs") if secure else None
-        ) as cluster:
-            if analytics:
+        keyring = Keyring(directory / "certs") if secure else None
+        cluster = (
+            RegionalCluster(directory, keyring)
+            if regions
+            else LocalCluster(directory, nodes, keyring=keyring)
+        )
+        with cluster:
+            if regions:
+                result = _regions(cluster, seconds, as_json)
+            elif analytics:
                 result = _analytics(cluster, seconds, as_json)
             elif grow:
                 result = _grow(cluster, as_json)
             else:
                 result = _run(cluster, seconds, kill and nodes > 1, as_json)
-            _report(result, as_json, restarted=not grow)
+            _report(result, as_json, restarted=not (grow or regions))
             ok = result.ok
             if not as_json:
                 _run_sql_or_shell(ctx, cluster.nodes[0].url, execute)
@@ -90,6 +98,16 @@ def _analytics(cluster: LocalCluster, seconds: float, as_json: bool) -> DemoResu
     run = Demo(cluster, math.inf, kill=False, prepare=story.prepare, story=story.play, pause_s=PAUSE_S)
     result, report = _run_with_picture(run, story.picture, as_json), story.result()
     return msgspec.structs.replace(result, report=report, ok=result.ok and not report.wrong)
+
+
+def _regions(cluster: LocalCluster, seconds: float, as_json: bool) -> DemoResult:
+    from txndb.tools.demo import Demo
+    from txndb.tools.regions import PAUSE_S, RegionsScenario
+
+    story = RegionsScenario(seconds)
+    run = Demo(cluster, math.inf, kill=False, prepare=story.prepare, story=story.play, pause_s=PAUSE_S)
+    result = _run_with_picture(run, story.picture, as_json)
+    return msgspec.structs.replace(result, regions=story.results())
 
 
 def _run_with_picture(run: Demo, picture: Callable[[Demo], RenderableType], as_json: bool) -> DemoResult:

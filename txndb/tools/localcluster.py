@@ -8,8 +8,11 @@ Invariant: no node outlives `close` (or the `with` block), which sends SIGTERM, 
 
 from __future__ import annotations
 
+import contextlib
 import os
+import random
 import select
+import socket
 import subprocess
 import sys
 import time
@@ -34,7 +37,9 @@ START_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = DRAIN_S + STOP_AFTER_DRAIN_S
 STATUS_TIMEOUT_S: Final = 2.0
 STATUS_EVERY_S: Final = 0.05
-_ANY_PORT: Final = "127.0.0.1:0"
+HOST: Final = "127.0.0.1"
+_ANY_PORT: Final = f"{HOST}:0"
+_PORTS: Final = range(15_000, 32_000)
 
 
 class LocalNode:
@@ -170,6 +175,16 @@ class LocalNode:
             if pipe is not None:
                 pipe.close()
         return process.returncode
+
+
+def free_port() -> int:
+    """Return a port that was free a moment ago. It is below the ephemeral range, so no outgoing connection takes it
+    before its node starts or while the node is down."""
+    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
+        with socket.socket() as sock, contextlib.suppress(OSError):
+            sock.bind((HOST, port))
+            return port
+    raise StoreError(f"no port from {_PORTS[0]} to {_PORTS[-1]} is free")
 
 
 def wait_replicated(nodes: Sequence[LocalNode], timeout_s: float = START_TIMEOUT_S) -> None:

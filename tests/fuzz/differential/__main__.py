@@ -33,6 +33,7 @@ def main() -> int:
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
     )
     parser.add_argument("--plans", action="store_true", help="draw joins and subqueries over indexed tables")
+    parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     options = parser.parse_args()
     counts: Counter[str] = Counter()
     different = []
@@ -43,6 +44,7 @@ def main() -> int:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             txndb_url = stack.enter_context(LocalCluster(directory, 1)).nodes[0].url
         servers = stack.enter_context(connect(postgres_url, txndb_url))
+        servers.sharded = options.sharded
         for seed in options.seeds:
             if difference := (PlanTrial if options.plans else Trial)(servers, seed, counts).run():
                 different.append(seed)

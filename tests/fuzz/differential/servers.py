@@ -48,6 +48,10 @@ BY_TXNDB: Final = {
     **_DEFERRABLE_ARBITER,
 }
 _DOMAINS: Final = re.compile(r"\b(positive|amount|word)\b")
+_UNSHARDED: Final = """
+    SELECT indexrelid::regclass, 2 + ascii(md5(relname)) % 4 FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+    WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND relam = 403 AND NOT indisexclusion
+        AND coalesce(reloptions::text, '') NOT LIKE '%bucket_count%'"""
 EXTENSIONS: Final = ("citext", "pg_trgm")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
 
@@ -180,6 +184,8 @@ class Servers:
     def __init__(self, postgres_url: str, txndb_url: str) -> None:
         self._urls = (postgres_url, txndb_url)
         self.postgres, self.txndb = map(Session, self._urls)
+        self.sharded = False
+        """Whether txndb's indexes become hash-sharded as soon as they exist."""
 
     def close(self) -> None:
         for session in (self.postgres, self.txndb):
@@ -226,6 +232,10 @@ class Servers:
             with self.txndb.steered(statement.steering):
                 actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
+        if self.sharded and text.startswith(("CREATE", "ALTER")):
+            for name, buckets in self.txndb.query(_UNSHARDED):
+                reply = self.txndb.attempt(f"ALTER INDEX {name} SET (bucket_count = {buckets})", ())
+                assert reply.error in ("", "55006"), reply
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
 

@@ -107,3 +107,20 @@ def test_rows_without_a_primary_key_get_row_ids_of_their_own(client):
     client.execute("TRUNCATE t")
     load(client)
     assert client.execute("SELECT k FROM t").fetchall() == [(n,) for n in range(ROWS)]
+
+
+def test_hash_sharded_keys_are_loaded_and_indexed_concurrently(client):
+    client.execute("ALTER INDEX t_pkey SET (bucket_count = 3); ALTER INDEX t_v_key SET (bucket_count = 2)")
+    with client.cursor().copy("COPY t FROM STDIN") as copy:
+        copy.write(LINES)
+    client.commit()
+    client.autocommit = True
+    client.execute("CREATE UNIQUE INDEX CONCURRENTLY ON t (abs(v)) USING HASH WITH (bucket_count = 2)")
+    client.execute("SET enable_sort = off")
+    for order in ("k", "v DESC", "abs(v)"):
+        assert client.execute(f"SELECT k FROM t ORDER BY {order}").fetchall() == [(n,) for n in range(ROWS)]
+    client.execute("SET txndb.columnar = on; RESET enable_sort")
+    assert client.execute("SELECT k FROM t WHERE v % 1000 = 0 ORDER BY k LIMIT 2").fetchall() == [
+        (0,),
+        (1000,),
+    ]

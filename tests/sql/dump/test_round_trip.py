@@ -90,3 +90,14 @@ def test_parallel_jobs_dump_and_restore(ours: str, tmp_path: Path) -> None:
     run("psql", copy, "-Xqc", "TRUNCATE p, c")
     run("pg_restore", copy, "--data-only", "--disable-triggers", "--table=c", folder)
     assert rows(copy)["public.c"] == rows(source)["public.c"]
+
+
+@pytest.mark.process
+def test_hash_sharded_keys_are_dumped(ours: str) -> None:
+    """PostgreSQL has no buckets, so these are not in the script."""
+    script = b"""CREATE TABLE t (id serial PRIMARY KEY USING HASH, u int UNIQUE WITH (bucket_count = 2));
+        CREATE INDEX ON t (u DESC) USING HASH WITH (bucket_count = 3); INSERT INTO t (u) VALUES (5), (6)"""
+    source = restored(ours, "source", script)
+    copy = restored(ours, "copy", run("pg_dump", source))
+    assert (rows(copy), definitions(copy)) == (rows(source), definitions(source))
+    assert sum("bucket_count" in line for line in definitions(copy)) == 3

@@ -15,6 +15,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor import foreign_keys
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.bucket_merge import BucketMerge
 from txndb.sql.executor.operators.lock_rows import LockRows
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.executor.table import Row, TableCodec
@@ -80,6 +81,7 @@ def _skipping_unlocked(self: BoundsCode, x: ExecContext, given: list[bytes], rev
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
+    "H2": [Variant(BucketMerge, "_horizon", lambda self: None)],
     "K8": [Variant(LockRows, "_look", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],

@@ -40,6 +40,7 @@ from txndb.sim.machine.loop import Incarnation, VirtualLoop, settle, stack_of
 from txndb.sim.trace import Trace
 
 Link = tuple[int, int]
+REGIONS: Final = 3
 _CHUNK_WINDOW: Final = 4
 _SNAPSHOT_TIMEOUT_US: Final = 60_000_000
 _CALL_FAULT_FACTOR: Final = 20
@@ -68,6 +69,17 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     redial_us: int = 200_000
     corrupt: float = 0.0
     """Share of frames that the wire damages; calls and snapshots have a larger one (`_CALL_FAULT_FACTOR`)."""
+    regions_us: tuple[tuple[int, ...], ...] = ()
+    """The further one-way delay from each region to each (`region_of`). It is empty in a world without regions."""
+
+    def locality(self, machine: int) -> dict[str, str]:
+        """Return the locality with which a machine's node starts."""
+        return {"region": f"r{region_of(machine)}"} if self.regions_us else {}
+
+
+def region_of(machine: int) -> int:
+    """Machines are dealt out to the regions in turn."""
+    return (machine - 1) % REGIONS
 
 
 class _Connection:
@@ -178,6 +190,8 @@ class Network:
             delay += mean * 10 * (1.0 + rng.random() * 10.0)
         if self._slow:
             delay *= self._slow.get((source, target), 1.0)
+        if options.regions_us:
+            delay += options.regions_us[region_of(source)][region_of(target)]
         if self._clogged:
             delay = max(delay, self._clogged.get((source, target), 0) - self.loop.now_us)
         return int(delay)

@@ -68,6 +68,13 @@ async def halves(scene: Scene) -> None:
     await _block(scene, f"{sorted(left)}|{sorted(right)}", between(left, right))
 
 
+async def region_cut(scene: Scene) -> None:
+    """The machines of one region reach only each other."""
+    inside = [host.machine for host in scene.any_region()]
+    outside = [host.machine for host in scene.hosts if host.machine not in inside]
+    await _block(scene, f"region {inside}", between(inside, outside))
+
+
 async def one_way(scene: Scene) -> None:
     """Frames from some machines do not reach the others; the way back works."""
     machines = _machines(scene)
@@ -163,6 +170,7 @@ FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     "isolate_first": isolate_first,
     "isolate_busiest": isolate_busiest,
     "halves": halves,
+    "region_cut": region_cut,
     "one_way": one_way,
     "ring": ring,
     "bridge": bridge,

@@ -96,6 +96,16 @@ async def blackout(scene: Scene) -> None:
         await scene.wait(50_000)
 
 
+async def region_down(scene: Scene) -> None:
+    """All machines of one region lose power at once."""
+    hosts = scene.any_region()
+    for host in hosts:
+        host.power_off()
+    await scene.lasts()
+    for host in hosts:
+        scene.start(host)
+
+
 async def power_in_io(scene: Scene) -> None:
     """Power is lost in the middle of one of the next disk operations, or of a leader's slow flush, whose entries its
     followers have by then (B5)."""
@@ -224,6 +234,7 @@ FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     "pause_leader": pause_leader,
     "rolling": rolling,
     "blackout": blackout,
+    "region_down": region_down,
     "power_in_io": power_in_io,
     "power_torn": power_torn,
     "power_in_install": power_in_install,

@@ -11,7 +11,7 @@ from random import Random
 
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.loop import VirtualLoop
-from txndb.sim.machine.network import Network
+from txndb.sim.machine.network import Network, region_of
 from txndb.sim.options import WorldOptions
 from txndb.sim.trace import Trace
 
@@ -48,6 +48,11 @@ class Scene:
     def any_host(self) -> SimHost:
         """Return a random machine."""
         return self.rng.choice(self.hosts)
+
+    def any_region(self) -> list[SimHost]:
+        """Return the machines of a random region."""
+        region = region_of(self.any_host().machine)
+        return [host for host in self.hosts if region_of(host.machine) == region]
 
     def leader(self) -> SimHost:
         """Return the machine that leads range 1, or a random one if there is no leader."""

@@ -5,7 +5,8 @@ after the close, which must lose nothing. It adds and drops indexes and columns 
 (`txndb.sim.operators.schemaactor`), races two changes of one table while one gateway is away
 (`txndb.sim.operators.schemarace`) or a change with a write (`txndb.sim.operators.latewrite`), and repeats historical
 reads during garbage collection (`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with
-bounded staleness (`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one.
+bounded staleness (`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one. It
+gives indexes buckets (`txndb.sim.operators.sharding`).
 
 It has its own schedule, so that the nemesis draws the same faults with or without it.
 """
@@ -29,8 +30,10 @@ from txndb.sim.operators.latewrite import LateWrite
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
-from txndb.sim.options import FEED_KINDS, LATE_WRITE, WorldOptions
+from txndb.sim.operators.sharding import Sharder
+from txndb.sim.options import FEED_KINDS, LATE_WRITE, SHARD, WorldOptions
 from txndb.sim.schedule import Schedule
+from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
 from txndb.versions import BINARY_VERSION
 from txndb.workloads import Workload
@@ -38,7 +41,7 @@ from txndb.workloads import Workload
 STOP_S: Final = 15.0
 """A graceful stop may take this long; then the process is killed, as a service manager does."""
 SPLITS_MAX: Final = 12
-SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT = 20_000, 30_000, 40_000
+SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT, SHARD_CLIENT = 20_000, 30_000, 40_000, 50_000
 """Numbers of the operator's clients."""
 
 
@@ -62,6 +65,8 @@ class Operator:
         )
         self._late = LateWrite(hosts, trace, problem) if LATE_WRITE in options.database_kinds else None
         self._hosts = hosts
+        self._options = options
+        self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
         self._schedule = schedule
         self._trace = trace
         self._workload = workload
@@ -81,6 +86,7 @@ class Operator:
             "backup": self._backups.act,
             "old_read": self._past.act,
             "upgrade": self._upgrade,
+            SHARD: self._sharder.act,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **({LATE_WRITE: self._late.act} if self._late else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
@@ -88,6 +94,8 @@ class Operator:
 
     async def set_up(self, client: Client) -> None:
         """Create what the actions need, before the faults begin."""
+        if SHARD in self._options.database_kinds:
+            await self._sharder.set_up(client, derive(self._options.seed, "sharding"))
         if self._feed is not None:
             await self._feed.set_up(client)
         if self._late is not None:

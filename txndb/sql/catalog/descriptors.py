@@ -214,6 +214,12 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """The result of `collation_versions` when the index was built. Under other versions its keys are out of order."""
     centroids: tuple[bytes, ...] = ()
     """For a vector index, the centroid of each list."""
+    buckets: int = 0
+    """The number of buckets if the index is hash-sharded (`encoding.keys`). `recorded` shows it as `bucket_count`."""
+
+    def spans_buckets(self, known: int) -> bool:
+        """Whether entries with given values in this many leading columns may lie in any bucket."""
+        return self.buckets > 0 and known < len(self.columns)
 
     @property
     def classes(self) -> list[OperatorClass]:

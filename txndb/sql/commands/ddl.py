@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError
+from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
@@ -79,12 +80,11 @@ async def alter(
         catalog = await used.tracking_catalog()
         x = session.context.exec_context(used, catalog, p)
         keys = split_keys(catalog, session.context.info, session.services.virtual, node, x)
-        _, start, end = span_of(catalog, session.context.info, node.table, node.kind)
+        table, start, end = span_of(catalog, session.context.info, node.table, node.kind)
     admin = session.services.admin
     if splits(node)[0].undo:
-        await admin.control.unsplit(
-            keys or [one.start for one in await admin.ranges(start, end) if one.start >= start]
-        )
+        keys = keys or [one.start for one in await admin.ranges(start, end) if one.start >= start]
+        await admin.control.unsplit(sorted(set(keys).difference(bucket_starts(catalog, table))))
     else:
         for key in keys:
             await admin.split(key)

@@ -14,6 +14,7 @@ from txndb.sql.ddl.columns import refuse_nulls, with_column, with_free
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.index_columns import expression_name
+from txndb.sql.ddl.indexes import reshard
 from txndb.sql.ddl.lookup import column_of, maybe_table
 from txndb.sql.ddl.options import check_tablespace, with_parameters
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
@@ -36,7 +37,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     for action in node.actions:
         if isinstance(action, ast.SetOptions):
             check_tablespace(action.tablespace)
-    if isinstance(node.actions[0], ast.RenameTable | ast.SetOptions) and _alter_index(c, node):
+    if isinstance(node.actions[0], ast.RenameTable | ast.SetOptions) and await _alter_index(c, node):
         return f"ALTER {node.kind}"
     table = maybe_table(c.catalog, c.info, replace(node.table, pos=0))
     if table is None:
@@ -100,7 +101,7 @@ def _turn(action: ast.AlterAction) -> int:
     return 6
 
 
-def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
+async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     """Change an index's name or options. Return False if the name is a table's, which both statements accept."""
     name, found = node.table, c.index(node.table)
     if found is None:
@@ -121,7 +122,10 @@ def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
             index = with_parameters(c, index, action)
         else:
             raise sql_error("42809", f'this action cannot be performed on index "{index.name}"')
-    c.apply([table.with_index(index)])
+    if index.buckets != found[1].buckets:
+        await reshard(c, table, index)
+    else:
+        c.apply([table.with_index(index)])
     return True
 
 

@@ -126,7 +126,7 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
         name = _key_name(c, table, node.name, [table.name], "pkey")
     primary = key_index(c, 0, name, positions, node)
     if node.using_index is not None:
-        primary = replace(primary, recorded=given.recorded)
+        primary = replace(primary, recorded=given.recorded, buckets=given.buckets)
     columns = tuple(
         replace(col, not_null=True) if col.position in positions else col
         for col in table.columns

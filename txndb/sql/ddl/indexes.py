@@ -1,4 +1,4 @@
-"""CREATE INDEX and REINDEX."""
+"""CREATE INDEX, and the rebuilding of indexes by REINDEX or for another number of buckets."""
 
 from __future__ import annotations
 
@@ -216,12 +216,28 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         return
     c.check_no_pending_checks(table, "REINDEX")
     if has_outdated_keys(table, table.primary):
-        rebuilt = await c.with_new_index_ids(table)
-        await rewrite_table(
-            c, table, rebuilt, computing(c, rebuilt, bind_index_columns(c, table, table.indexes))
-        )
-        c.apply([rebuilt])
-        return
+        await _rebuild_table(c, table, table)
+    else:
+        await _rebuild_indexes(c, table, chosen)
+
+
+async def reshard(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
+    """Rebuild one of a table's indexes with the number of buckets that `index` has."""
+    c.check_no_pending_checks(table, "ALTER INDEX")
+    with c.maintaining(table):
+        if index.id == table.primary.id:
+            await _rebuild_table(c, table, table.with_index(index))
+        else:
+            await _rebuild_indexes(c, table.with_index(index), [index])
+
+
+async def _rebuild_table(c: DdlContext, old: TableDesc, new: TableDesc) -> None:
+    rebuilt = await c.with_new_index_ids(new)
+    await rewrite_table(c, old, rebuilt, computing(c, rebuilt, bind_index_columns(c, old, old.indexes)))
+    c.apply([rebuilt])
+
+
+async def _rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc]) -> None:
     bound = bind_index_columns(c, table, chosen)
     if stored := {at: value for at, value in bound.items() if not table.column_at(at).virtual}:
         table = await rewrite_with_values(c, table, table, stored)

@@ -1,4 +1,4 @@
-"""Options that are validated as PostgreSQL does and recorded for the catalog. Only `columnar` has an effect."""
+"""Options that are validated as PostgreSQL does and recorded for the catalog. Few of them have an effect."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
+from txndb.sql.parse.objecttree import BUCKET_COUNT
 from txndb.sql.types.core import type_by_oid
 from txndb.versions import Since
 
@@ -51,6 +52,8 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
             if boolean(value):
                 raise FeatureNotSupportedError("tables declared WITH OIDS are not supported")
             continue
+        if name == BUCKET_COUNT and isinstance(desc, IndexDesc):
+            _check_may_shard(c, desc)
         found = STORAGE_PARAMETERS.get(name)
         partitioned = isinstance(desc, TableDesc) and desc.strategy and not namespace
         if found is None or (namespace or kind) not in found.context or partitioned:
@@ -59,8 +62,20 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
             raise sql_error("22023", f'parameter "{name}" specified more than once')
         normal = found.parse(value)
         if not namespace:
-            options.append(f"{name}={normal if name == 'columnar' else value}")
+            options.append(f"{name}={normal if name in ('columnar', BUCKET_COUNT) else value}")
+    if isinstance(desc, IndexDesc):
+        desc = replace(desc, buckets=int(dict(one.split("=", 1) for one in options).get(BUCKET_COUNT, 0)))
     return record(c, desc, **{field: tuple(options) or None})
+
+
+def _check_may_shard(c: DdlContext, index: IndexDesc) -> None:
+    if index.method != "btree" or index.operators:
+        what = "an exclusion constraint" if index.operators else f'access method "{index.method}"'
+        raise FeatureNotSupportedError(
+            f"{what} does not support hash sharding",
+            hint="Only plain btree indexes and keys can have buckets.",
+        )
+    c.needs("hash-sharded indexes", version=Since.HASH_SHARDING)
 
 
 def check_tablespace(name: str | None) -> None:

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from txndb.encoding.keys import decode_element, decode_table_prefix, encode_int, index_prefix, prefix_end
+from txndb.encoding.keys import (
+    decode_element,
+    decode_table_prefix,
+    encode_int,
+    encode_key,
+    index_prefix,
+    prefix_end,
+)
 from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.binder.dml import assign
@@ -38,7 +45,7 @@ def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> t
 def split_keys(
     catalog: Catalog, info: SessionInfo, virtual: VirtualSchemas, node: ast.AlterTable, x: ExecContext
 ) -> list[bytes]:
-    """Return the keys for ALTER TABLE … SPLIT AT. Each encodes a prefix of the index's columns."""
+    """Return the keys for ALTER TABLE … SPLIT AT. Each encodes a prefix of the index's columns, in every bucket."""
     table, start, _ = span_of(catalog, info, node.table, node.kind)
     codec = table_codec(catalog, table)
     place = decode_table_prefix(start)
@@ -61,7 +68,10 @@ def split_keys(
                 for e, p in zip(row, index.columns, strict=False)
             ]
             values = row_tuple(Codegen({}, len(x.params)), bound)((), x.params, x.env)
-            keys.append(index.encoder(len(values))(index.normalize(values)))
+            elements = encode_key(
+                index.kinds[: len(row)], index.normalize(values), index.descending[: len(row)]
+            )
+            keys += [prefix + elements for prefix in index.prefixes]
     return keys
 
 
@@ -81,6 +91,9 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
         index = next((i for i in (found.primary, *found.indexes) if i.id == index_id), None)
         if index is not None:
             parts[1] = index.name
+            if index.buckets and key[at:] >= ENTRIES:
+                bucket, at = decode_element(key, at)
+                parts.append(f"bucket {bucket}")
             for position, descending in zip(index.columns, index.descending, strict=True):
                 if key[at:] < ENTRIES:
                     break

@@ -2,6 +2,9 @@
 
 The elements of a key are concatenated, and none is a prefix of another. So each part of the bounds is encoded by
 itself, and the product of the sorted parts is in key order. A NULL value matches nothing.
+
+In a hash-sharded index, values for all columns determine the bucket. Other bounds have a span in each bucket, and only
+a merge (`operators.bucket_merge`) brings their entries into index order.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from itertools import islice, product
 from math import prod
 from typing import Any, Final
 
-from txndb.encoding.keys import Encoder, decode_element, key_encoder, prefix_end
+from txndb.encoding.keys import Encoder, bucket_of, decode_element, key_encoder, prefix_end
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.table import IndexCodec
@@ -43,15 +46,18 @@ class BoundsCode:
         self.index = index
         self.bounds = bounds
         self.values: Callable[[Any, Sequence[Any], Any], Row] = row_tuple(gen, bounds.exprs())
-        self.is_single = all(part.kind == "equal" for part in bounds.prefix)
-        """Whether there is at most one key or span."""
-        self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == "skip"
         self._count = len(bounds.prefix)
         self._has_range = bool(bounds.low or bounds.high)
-        encode = index.encoder(self._count)
-        plain = not (index.formed or any(index.pads))
-        self.encode: Encoder = encode if plain else lambda values: encode(index.normalize(values))
-        """Encodes the values of all leading columns."""
+        self._fan_out = len(index.prefixes) if index.index.spans_buckets(self._count) else 1
+        """The number of spans for each combination of values."""
+        self.is_single = self._fan_out == 1 and all(part.kind == "equal" for part in bounds.prefix)
+        """Whether there is at most one key or span."""
+        self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == "skip"
+        if self.is_single:
+            encode = index.encoder(self._count)
+            plain = not (index.formed or any(index.pads))
+            self.encode: Encoder = encode if plain else lambda values: encode(index.normalize(values))
+            """Encodes the values of all leading columns."""
 
     def key(self, row: Any, p: Sequence[Any], ctx: Any) -> bytes | None:
         """Return the one key of a point read with only equalities."""
@@ -76,12 +82,15 @@ class BoundsCode:
             leading = values[: self._count]
             return [] if None in leading else self._spans([self.encode(leading)], suffixes)
         choices = self._choices(values)
-        if prod(map(len, choices)) > LISTED_MAX:
+        if prod(map(len, choices)) * self._fan_out > LISTED_MAX:
             return None
         return self._spans(list(self._prefixes(choices, False)), suffixes)
 
-    async def spans(self, row: Any, x: ExecContext, reverse: bool = False) -> AsyncIterator[list[Span]]:
-        """Yield the spans in the order of the scan, a few at a time."""
+    async def spans(
+        self, row: Any, x: ExecContext, reverse: bool = False, at_once: int = LISTED_MAX
+    ) -> AsyncIterator[list[Span]]:
+        """Yield the spans in the order of the scan, about `at_once` at a time. In a hash-sharded index, only the lists
+        follow each other in that order, and each is in key order."""
         if self.is_single:
             if spans := self.listed(row, x):
                 yield spans
@@ -91,10 +100,10 @@ class BoundsCode:
         suffixes = self._suffixes(values) if self._has_range else _ALL
         if suffixes is None or not all(choices):
             return
-        async for first in self._first_elements(x, choices[0], reverse):
-            prefixes = self._prefixes([first, *choices[1:]], reverse)
-            while some := list(islice(prefixes, LISTED_MAX)):
-                if spans := self._spans(some, suffixes):
+        async for first in self._first_elements(x, choices[0] if choices else [], reverse):
+            prefixes = self._prefixes([first, *choices[1:]] if choices else [], reverse)
+            while some := list(islice(prefixes, self._fan_out * max(1, at_once // self._fan_out))):
+                if spans := self._spans(some, suffixes, reverse):
                     yield spans
                 await x.yield_to_loop(len(some))
 
@@ -137,7 +146,13 @@ class BoundsCode:
 
     def _prefixes(self, choices: _Choices, reverse: bool) -> Iterator[bytes]:
         ordered = [some[::-1] for some in choices] if reverse else choices
-        return map(b"".join, product([self.index.prefix], *ordered))
+        prefixes = self.index.prefixes
+        if self.index.sharding is None:
+            return map(b"".join, product(prefixes, *ordered))
+        joined = map(b"".join, product(*ordered))
+        if self._fan_out > 1:
+            return (prefix + one for one in joined for prefix in prefixes)
+        return (prefixes[bucket_of(one, len(prefixes))] + one for one in joined)
 
     def _suffixes(self, values: Row) -> _Suffixes | None:
         """Encode the range. Returns None if a NULL bound makes it empty."""
@@ -162,7 +177,9 @@ class BoundsCode:
             encoded += self._element(at, value)
         return encoded, inclusive or not values
 
-    def _spans(self, prefixes: list[bytes], suffixes: _Suffixes) -> list[Span]:
+    def _spans(self, prefixes: list[bytes], suffixes: _Suffixes, reverse: bool = False) -> list[Span]:
+        if self.index.sharding is not None:
+            prefixes.sort(reverse=reverse)
         first, after_first, last, after_last = suffixes
         lowest = self.index.start
         spans = []

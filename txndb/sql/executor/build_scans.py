@@ -63,7 +63,9 @@ class ScanBuilder:
     def reads_all(self) -> bool:
         """Whether all entries within the bounds are read in index order, and none is locked but by its span."""
         node = self.node
-        is_plain_scan = node.search is None and node.combination is None and not node.point
+        is_plain_scan = (
+            node.search is None and node.combination is None and not (node.point or node.merges_buckets)
+        )
         return is_plain_scan and not (node.reverse or node.limit or node.lock or node.wait_policy)
 
     @property
@@ -75,7 +77,9 @@ class ScanBuilder:
 
     @property
     def _is_one_span(self) -> bool:
-        return not self.node.point and all(part.kind == "equal" for part in self.node.bounds.prefix)
+        node, prefix = self.node, self.node.bounds.prefix
+        is_one_key = all(part.kind == "equal" for part in prefix)
+        return is_one_key and not (node.point or node.index.spans_buckets(len(prefix)))
 
     @property
     def is_short(self) -> bool:
@@ -178,7 +182,9 @@ class ScanBuilder:
         table, node, index = self.table, self.node, self.index
         fetches = self.fetches
         entries, early, late = self._split_filters() if fetches else (node, node.filters, ())
-        lock = Lock.NONE if fetches else node.lock
+        # A merge reads more entries than it emits, so rows are locked by a get afterwards.
+        gets_rows = fetches or (node.merges_buckets and bool(node.lock))
+        lock = Lock.NONE if gets_rows else node.lock
         program = pages = None
         if early and not node.point and (outer is None or limited or node.limit or lock):
             program = make_program(table, index, entries.layout, early, self.gen(None))
@@ -191,12 +197,13 @@ class ScanBuilder:
             node.point,
             node.reverse,
             Fetcher(index.decode_page if fetches else self._decoder(index), keep, lock),
-            self._fetcher(late) if fetches else None,
+            self._fetcher(late) if gets_rows else None,
             table.primary_keys(index),
             program,
             pages,
             row_tuple(self.gen(None), node.limit) if node.limit else None,
             node.stops_early,
+            node.merges_buckets,
         )
 
     def _split_filters(self) -> tuple[ph.Physical, Sequence[Expr], Sequence[Expr]]:

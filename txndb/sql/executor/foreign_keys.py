@@ -91,6 +91,7 @@ class Reference:
             positions=self.columns if self._alike else range(len(self.columns)),
             padded=pads,
             forms=self.key.forms,
+            sharding=self.key.sharding,
         )
         ours = [_equality(self.child, p) for p in self.columns]
         theirs = [_equality(self.parent, p) for p in self.key.columns]
@@ -286,9 +287,9 @@ class Reference:
             if found:
                 yield await self._locked(found, x, lock)
             return
-        encode, columns = index.encoder(self._depth), index.columns[: self._depth]
+        encode, columns = index.prefixes_encoder(self._depth), index.columns[: self._depth]
         values_of = ([row[self._partner[p]] for p in columns] for row in gone.values())
-        prefixes = list(dict.fromkeys(encode(index.normalize(one)) for one in values_of))
+        prefixes = list(dict.fromkeys(prefix for one in values_of for prefix in encode(index.normalize(one))))
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
                 values = await txn.get(prefixes[first : first + KEYS_AT_ONCE], lock)

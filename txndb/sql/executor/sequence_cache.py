@@ -4,7 +4,7 @@ A node takes a block in a transaction of its own, so that `nextval` rarely touch
 have gaps. setval() must reach the blocks too, so a block is leased:
 
 1. The counter lists the nodes that may hold a block. A node uses its block for `LEASE_US`, counted from before its last
-   locking read of the counter that listed it.
+   locking read of the counter that listed it. While a block is in use, that read is repeated in the background.
 2. setval() locks the counter, which stops new blocks and renewals. It then recalls the blocks. If a listed node does
    not answer, it waits until that node's lease must have ended. Only then does it write.
 
@@ -16,12 +16,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.txn.api import KV, Lock, Txn
@@ -123,7 +124,17 @@ class Peers(Protocol):
 class _Block:
     """A node's block of values of one sequence."""
 
-    __slots__ = ("definition", "growth", "lease_end_us", "lock", "recalls", "taken_us", "used", "values")
+    __slots__ = (
+        "definition",
+        "growth",
+        "lease_end_us",
+        "leased",
+        "lock",
+        "recalls",
+        "taken_us",
+        "used",
+        "values",
+    )
 
     def __init__(self) -> None:
         self.values = range(0)
@@ -131,6 +142,8 @@ class _Block:
         self.definition: tuple[object, ...] = ()
         """The options of the sequence by which the values were computed."""
         self.lease_end_us = self.taken_us = self.recalls = 0
+        self.leased: tuple[SequenceDesc, int] | None = None
+        """The sequence, and the number of values used when the lease was last renewed. None for row ids."""
         self.growth = 1
         self.lock = asyncio.Lock()
 
@@ -185,8 +198,24 @@ class SequenceCache:
                     return values[0]
                 block.values, block.used, block.definition = values, 0, definition
                 block.taken_us = self._monotonic_us()
-            block.lease_end_us = began_us + LEASE_US
+            block.lease_end_us, block.leased = began_us + LEASE_US, (sequence, block.used + 1)
             return block.take()
+
+    def renewals(self) -> list[Coroutine[Any, Any, None]]:
+        """Return the renewals of the blocks that were used since their last one. A node runs them once a second, so
+        that `nextval` does not wait for the counter's range, which may be far away."""
+        return [
+            self._renew(block, block.leased[0])
+            for block in self._blocks.values()
+            if block.leased and block.leased[1] < block.used < len(block.values) and not block.lock.locked()
+        ]
+
+    async def _renew(self, block: _Block, sequence: SequenceDesc) -> None:
+        async with block.lock:
+            began_us, block.leased = self._monotonic_us(), (sequence, block.used)
+            with suppress(TxndbError):  # `nextval` tries again, and reports the error
+                if await self._is_listed(sequence):
+                    block.lease_end_us = began_us + LEASE_US
 
     def cached_rowid(self, least: int) -> int | None:
         """The next hidden row id, if that needs no waiting. A block that is below `least` is not used."""

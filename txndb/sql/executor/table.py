@@ -3,7 +3,8 @@
 Primary entries: key = index prefix + primary key columns, value = the whole row (every position). Secondary entries:
 key = index prefix + indexed columns (+ the primary key, if the index is not unique or an indexed column is NULL and
 NULLs are distinct), value = an entry row of the indexed columns and the other primary key columns, so that it can
-be filtered and covered by one decode, without parsing keys.
+be filtered and covered by one decode, without parsing keys. In a hash-sharded index, the bucket of the indexed columns
+follows the index prefix.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from txndb.encoding.keys import (
     NULL,
     NULL_DESC,
     Form,
+    Sharding,
+    bucket_prefixes,
     index_prefix,
     key_encoder,
     keys_encoder,
@@ -65,6 +68,9 @@ class IndexCodec:
         self.prefix = index_prefix(table.id, index.id)
         self.start = self.prefix + ENTRIES if virtual_inputs(table, index) else self.prefix
         self.end = prefix_end(self.prefix)
+        self.sharding = sharding = Sharding(index.buckets, len(index.columns)) if index.buckets else None
+        self.prefixes = bucket_prefixes(self.prefix, index.buckets) or [self.prefix]
+        """What the indexed columns follow in a key: the prefix of each bucket, or that of the index."""
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
         self.is_outdated = has_outdated_keys(table, index)
@@ -78,13 +84,13 @@ class IndexCodec:
         directions = (*index.descending, *(False for _ in pk))
         full_kinds, full_pads = [key_kinds[p] for p in full], [p in pads for p in full]
         taken: dict[str, Any] = {"positions": full, "padded": full_pads, "forms": [forms[p] for p in full]}
-        self.full_key = key_encoder(full_kinds, directions, self.prefix, **taken)
+        self.full_key = key_encoder(full_kinds, directions, self.prefix, **taken, sharding=sharding)
         """Encodes a row's indexed columns and primary key columns."""
-        self.full_keys = keys_encoder(full_kinds, directions, self.prefix, **taken)
+        self.full_keys = keys_encoder(full_kinds, directions, self.prefix, **taken, sharding=sharding)
         taken = {"positions": index.columns, "padded": self.pads, "forms": self.forms}
-        self.unique_key = key_encoder(self.kinds, self.descending, self.prefix, **taken)
+        self.unique_key = key_encoder(self.kinds, self.descending, self.prefix, **taken, sharding=sharding)
         """Encodes a row's indexed columns."""
-        self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken)
+        self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken, sharding=sharding)
         """Like `unique_key`, for many rows."""
         self.stored = stored_positions(table, index)
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
@@ -107,8 +113,16 @@ class IndexCodec:
         )
 
     def encoder(self, count: int) -> Callable[[Sequence[Any]], bytes]:
-        """An encoder of the first `count` key columns."""
-        return key_encoder(self.kinds[:count], self.descending[:count], self.prefix)
+        """An encoder of the first `count` key columns, which must be all of them if the index is hash-sharded."""
+        return key_encoder(self.kinds[:count], self.descending[:count], self.prefix, sharding=self.sharding)
+
+    def prefixes_encoder(self, count: int) -> Callable[[Sequence[Any]], list[bytes]]:
+        """An encoder of the first `count` key columns, which gives a prefix for each bucket that they may lie in."""
+        if not self.index.spans_buckets(count):
+            whole = self.encoder(count)
+            return lambda values: [whole(values)]
+        encode = key_encoder(self.kinds[:count], self.descending[:count])
+        return lambda values: [prefix + encode(values) for prefix in self.prefixes]
 
     def normalize(self, values: Sequence[Any]) -> Sequence[Any]:
         """Values as they are keyed: CHAR(n) without its padding, others in their key's form."""
@@ -233,6 +247,7 @@ class TableCodec:
                 "positions": index.pk_slots,
                 "padded": primary.pads,
                 "forms": primary.forms,
+                "sharding": primary.sharding,
             }
             self._primary_keys[index.id] = keys_encoder(
                 primary.kinds, primary.descending, primary.prefix, **taken

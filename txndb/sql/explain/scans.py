@@ -123,6 +123,8 @@ class ScanDescriber:
             direction = "Backward" if scan.reverse else "Forward"
             node.properties = {"Scan Direction": direction, "Index Name": index.name} | node.properties
             node.details = self._bounds(scan, scan.index, scan.bounds)
+        if scan.merges_buckets:
+            node.details["Merged Buckets"] = scan.index.buckets
         bare = self.bare_columns(scan)
         if search := scan.nearest:
             vector, query = self._printer.text(search.vector, bare), self._value(search.query)

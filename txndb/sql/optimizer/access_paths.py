@@ -142,7 +142,7 @@ class AccessPaths:
         for index in self._indexes:
             key = self._key(index.columns)
             yield (plain := match_index(self._estimator, index, key, restrictions))
-            if not plain.used and len(key) > 1 and self._has_few_values(key[0]):
+            if not (plain.used or index.buckets) and len(key) > 1 and self._has_few_values(key[0]):
                 if (skipping := match_index(self._estimator, index, key, restrictions, skip=True)).used:
                     yield skipping
 
@@ -160,6 +160,8 @@ class AccessPaths:
         is_primary = match.index is self._scan.table.primary
         each = costs.ENTRY + (self._statistics.row_bytes * costs.BYTE if is_primary else 0.0)
         cost += match.spans * (2 * costs.REQUEST if match.skips else costs.SPAN)
+        if match.used and match.index.spans_buckets(len(match.bounds.prefix)):
+            cost += (match.index.buckets - 1) * (costs.REQUEST + match.spans * costs.SPAN)
         cost += (entries if match.used else max(entries, costs.SCANNED_ROWS_MIN)) * each
         cost += share * (self._statistics.ranges - 1) * costs.REQUEST
         if self._context.locking or self._scan.lock:
@@ -177,6 +179,7 @@ class AccessPaths:
         entries, cost = self._entries(match)
         cost += entries * (costs.of_exprs(filters) + (0.0 if covering else costs.FETCH))
         cost += entries * (costs.LOCKED_ENTRY if covering and self._scan.lock else 0.0)
+        cost += entries * (costs.MERGED_ENTRY if ordering and index.buckets and not match.is_point else 0.0)
         startup = costs.REQUEST * (1 if covering else 2)
         if is_primary and not match.used and not (ordering and penalty("seqscan")):
             startup += penalty("seqscan")

@@ -25,6 +25,8 @@ BYTE: Final = 0.003
 LOCKED_ENTRY: Final = 4.0
 """The extra cost of an entry in a locking scan, which gets no whole pages. A backward scan costs as much, but is not
 charged for it: the sort that would replace it delays the first row and holds all rows."""
+MERGED_ENTRY: Final = 2.0
+"""The extra cost of an entry in an ordered scan of a hash-sharded index."""
 FETCH: Final = 10.0
 """Fetching the row of an index entry."""
 BATCH_ROWS: Final = 1000.0

@@ -85,7 +85,12 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         map(ties.is_correlated, scan.bounds.exprs())
     ):
         return None
-    if scan.lock or scan.wait_policy or any(part.kind == "skip" for part in scan.bounds.prefix):
+    if (
+        scan.lock
+        or scan.wait_policy
+        or scan.merges_buckets
+        or any(part.kind == "skip" for part in scan.bounds.prefix)
+    ):
         return None
     bounds = replace(
         scan.bounds,

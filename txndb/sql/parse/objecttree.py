@@ -4,6 +4,7 @@ Import them through `ast`.
 
 from __future__ import annotations
 
+from typing import Final
 from typing import Literal as Lit
 
 from txndb.sql.parse.querytree import Expr, Name, Node, Query, Statement, TypeName
@@ -50,6 +51,11 @@ class AlterEnum(Statement, frozen=True, eq=False):
     neighbor: str | None = None
     before: bool = False
     if_not_exists: bool = False
+
+
+BUCKET_COUNT: Final = "bucket_count"
+"""The storage parameter that makes an index hash-sharded."""
+DEFAULT_BUCKETS: Final = 8
 
 
 class Storage(Node, frozen=True, eq=False):

@@ -87,7 +87,7 @@ class KeyPart(msgspec.Struct, frozen=True):
 
 class Bounds(msgspec.Struct, frozen=True):
     """The part of an index to read: for each combination of the values of `prefix`, the entries whose next columns lie
-    between `low` and `high`. Entries arrive in index order, each once. An empty bound is open.
+    between `low` and `high`. Each entry arrives once. An empty bound is open.
 
     Bounds of one column are exact, and exclude NULL. A bound of several columns, which must all have the same
     direction, is a row comparison. It may let more entries through, so its condition stays among the filters.
@@ -159,7 +159,7 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     covering: bool = True
     reverse: bool = False
     for_order: bool = False
-    """Whether the plan relies on the order of the index. Only EXPLAIN reads this."""
+    """Whether the plan relies on the order of the index. Otherwise a hash-sharded one is read bucket by bucket."""
     limit: tuple[Expr, ...] = ()
     """The sum of these expressions limits the rows needed after filtering. Empty means no limit."""
     lock: Lock = Lock.NONE
@@ -174,6 +174,14 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """Whether a consumer is expected to stop after a few rows, so that the scan begins with small requests."""
     wants_constants: bool = False
     """Another index may be better if lifted literals are constants."""
+
+    @property
+    def merges_buckets(self) -> bool:
+        """Whether the scan has to merge several buckets of a hash-sharded index."""
+        if not (self.index.buckets and self.for_order) or self.point:
+            return False
+        prefix = self.bounds.prefix
+        return self.index.spans_buckets(len(prefix)) or any(part.kind != "equal" for part in prefix)
 
 
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):

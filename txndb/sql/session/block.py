@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import msgspec
@@ -22,6 +22,7 @@ from txndb.errors import (
 from txndb.ids import Timestamp
 from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
+from txndb.sql.catalog.buckets import new_bucket_starts
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey, older_spelling
@@ -450,6 +451,16 @@ class Block:
         for line in self.audited:
             self.services.statements.log(line)
         self.apply_notifies()
+        if self.own_ddl:
+            await self._split_buckets()
+
+    async def _split_buckets(self) -> None:
+        """Give the buckets of new indexes their ranges. A split before the commit could restart this transaction, and
+        would outlast a rollback. The leader of range 1 makes up for splits that fail here."""
+        assert self.base is not None and self.catalog is not None
+        with suppress(TxndbError):
+            for key in new_bucket_starts(self.base, self.catalog):
+                await self.services.admin.split(key)
 
     def apply_notifies(self) -> None:
         """Apply LISTEN and NOTIFY after the commit, or after a query that needs none."""

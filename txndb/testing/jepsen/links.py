@@ -1,6 +1,6 @@
 """The network between nodes and its faults: one interface with two implementations.
 
-`ProxyLinks` sends every connection between nodes through a proxy (`txndb.testing.proxy`): it can block and delay,
+`ProxyLinks` sends every connection between nodes through a proxy (`txndb.tools.proxy`): it can block and delay,
 works everywhere, and cannot lose packets. `NamespaceLinks` (`txndb.testing.jepsen.namespaces`) gives every
 node a network of its own: it can block and lose packets, and delay them where the kernel has netem.
 
@@ -14,8 +14,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from txndb.testing.cluster import HOST, free_port
-from txndb.testing.proxy import FaultProxy, Link
+from txndb.tools.localcluster import HOST, free_port
+from txndb.tools.proxy import FaultProxy, Link
 
 PROXY: Final = "proxy"
 NETNS: Final = "netns"

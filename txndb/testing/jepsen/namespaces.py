@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Final
 
 from txndb.testing.jepsen.links import NETNS, NodeNetwork
-from txndb.testing.proxy import Link
+from txndb.tools.proxy import Link
 
 PREFIX: Final = "txnjep"
 _RPC_PORT: Final = 7433

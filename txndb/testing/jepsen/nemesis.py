@@ -23,7 +23,7 @@ import msgspec
 
 from txndb.testing.jepsen.fleet import Fleet, NodeState
 from txndb.testing.jepsen.links import halves
-from txndb.testing.proxy import Link
+from txndb.tools.proxy import Link
 
 HOLD_S: Final = (0.5, 6.0)
 PAUSE_S: Final = (0.2, 2.5)

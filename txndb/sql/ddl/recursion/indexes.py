@@ -76,20 +76,18 @@ async def _make_child_index(
     c: DdlContext, child: TableDesc, parent: TableDesc, whole: IndexDesc
 ) -> IndexDesc:
     names, primary = tuple(parent.column_at(p).name for p in whole.columns), whole.id == parent.primary.id
+    options = recorded(whole).get("reloptions", ())  # `lists` and `bucket_count` shape the index
+    storage = ast.Storage(options=tuple(tuple(one.split("=", 1)) for one in options))
     if whole.constraint:
         deferral: Any = next(word for word, letter in DEFERRALS.items() if letter == whole.deferral)
         node = (
-            ast.PrimaryKey(None, names)
+            ast.PrimaryKey(None, names, storage=storage)
             if primary
-            else ast.Unique(None, names, whole.nulls_distinct, None, deferral)
+            else ast.Unique(None, names, whole.nulls_distinct, None, deferral, storage=storage)
         )
         c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
     else:
         name = ast.Name((c.catalog.descriptors[child.schema_id].name, child.name))
-        options = (
-            recorded(whole).get("reloptions", ()) if whole.of_vectors else ()
-        )  # `lists` shapes the index
-        storage = ast.Storage(options=tuple(tuple(one.split("=", 1)) for one in options))
         await create_index(c, replace(_definition(c, parent, whole), table=name, storage=storage))
     return c.current(child).primary if primary else c.current(child).indexes[-1]
 

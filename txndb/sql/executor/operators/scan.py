@@ -23,6 +23,7 @@ from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
+from txndb.sql.executor.operators.bucket_merge import SPANS_AT_ONCE, BucketMerge
 from txndb.sql.executor.scan_spec import Program
 from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
@@ -142,6 +143,8 @@ class SpanScan(Operator):
     """Builds a program that returns whole pages, which is preferred wherever all entries are wanted."""
     limit: Values | None
     stops_early: bool
+    merges: bool
+    """Whether the buckets of a hash-sharded index are merged into index order."""
 
     @property
     def filters_here(self) -> bool:
@@ -166,7 +169,8 @@ class SpanScan(Operator):
         if left and self.filters_here:
             size = max(2 * left, FIRST_ROWS)
         exact = bool(left) and not self.filters_here
-        found = self._points(x, outer) if self.point else self._scanned(x, outer, size, exact)
+        scan = self._merged if self.merges else self._scanned
+        found = self._points(x, outer) if self.point else scan(x, outer, size, exact)
         async for rows in found if self.table is None else self._fetched(x, self.table, found):
             if left is not None:
                 rows = rows[:left]
@@ -208,6 +212,17 @@ class SpanScan(Operator):
                 async for page in self._pages(x, spans[at:], size):
                     if entries := self.entries.page(x, page):
                         yield entries
+
+    async def _merged(self, x: ExecContext, outer: Row, size: int, exact: bool) -> AsyncIterator[Rows]:
+        """Like `_scanned`, for the buckets of a hash-sharded index. The first batch has at most `size` entries, so that
+        no more rows are fetched and locked than in a scan of one span."""
+        options, prefix_bytes = self.options(x, 0), len(self.bounds.index.prefix)
+        async for spans in self.bounds.spans(outer, x, self.reverse, SPANS_AT_ONCE):
+            async for values in BucketMerge(spans, prefix_bytes, options).values(x, size):
+                for some in (values[:size], values[size:]):
+                    if some and (entries := self.entries.page(x, join_rows(some))):
+                        yield entries
+                size = max(0, size - len(values))
 
     async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
         """Yield the joined entries of the spans, up to `limit` of each."""

@@ -6,6 +6,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.sql.parse import ast
+from txndb.sql.parse.objecttree import BUCKET_COUNT, DEFAULT_BUCKETS
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
 
 N = TypeVar("N", bound=ast.Node)
@@ -35,6 +36,16 @@ def unsupported(what: str, pos: int) -> NoReturn:
 def pairs_of(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str], ...]:
     """Return the names and values of WITH (…). A name without a value means true."""
     return tuple((option.name, "true" if option.value is None else option.value) for option in options or ())
+
+
+def index_storage(
+    using_hash: bool | None, options: list[ast.StorageParameter] | None, tablespace: str | None
+) -> ast.Storage:
+    """Return the storage clauses of an index or a key. USING HASH after its columns implies a `bucket_count`."""
+    pairs = pairs_of(options)
+    if using_hash and BUCKET_COUNT not in dict(pairs):
+        pairs += ((BUCKET_COUNT, str(DEFAULT_BUCKETS)),)
+    return ast.Storage(pairs, tablespace)
 
 
 class NodeBuilder(Generic[N]):

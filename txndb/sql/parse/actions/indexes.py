@@ -7,7 +7,7 @@ from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.tokens import Token
 
 index_column = NodeBuilder(ast.ColumnRef, "parts")
@@ -28,6 +28,7 @@ def create_index(
     table: ast.Name,
     method: str | None,
     elements: list[ast.IndexElement],
+    using_hash: bool | None,
     include: list[str] | None,
     nulls_distinct: bool | None,
     options: list[ast.StorageParameter] | None,
@@ -45,7 +46,7 @@ def create_index(
         tuple(include or ()),
         where,
         nulls_distinct is not False,
-        ast.Storage(pairs_of(options), tablespace),
+        index_storage(using_hash, options, tablespace),
         pos=pos,
     )
 

@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast, keywords
-from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.partitiontree import PartitionBy
@@ -359,19 +359,11 @@ def like_table(
     return ast.LikeTable(table, frozenset(including), pos=pos)
 
 
-def table_primary_key(
-    ctx: ParseContext, pos: int, columns: list[str], options: Any, tablespace: str | None
-) -> ast.Constraint:
-    return ast.PrimaryKey(None, tuple(columns), storage=ast.Storage(pairs_of(options), tablespace), pos=pos)
+def table_primary_key(ctx: ParseContext, pos: int, columns: list[str], *storage: Any) -> ast.Constraint:
+    return ast.PrimaryKey(None, tuple(columns), storage=index_storage(*storage), pos=pos)
 
 
 def table_unique(
-    ctx: ParseContext,
-    pos: int,
-    distinct: bool | None,
-    columns: list[str],
-    options: Any,
-    tablespace: str | None,
+    ctx: ParseContext, pos: int, distinct: bool | None, columns: list[str], *storage: Any
 ) -> ast.Constraint:
-    storage = ast.Storage(pairs_of(options), tablespace)
-    return ast.Unique(None, tuple(columns), distinct is not False, storage=storage, pos=pos)
+    return ast.Unique(None, tuple(columns), distinct is not False, storage=index_storage(*storage), pos=pos)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.encoding.keys import decode_table_prefix, key_decoder
+from txndb.encoding.keys import decode_element, decode_table_prefix, key_decoder
 from txndb.errors import RetryError
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc, column_type
@@ -26,6 +26,7 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
         if index.id == index_id:
             columns = [table.column_at(position) for position in index.columns]
             try:
+                offset = decode_element(error.key, offset)[1] if index.buckets else offset
                 values = key_decoder(index.descending)(error.key, offset)
             except (ValueError, IndexError):
                 values = ()  # a span boundary, or only a key prefix

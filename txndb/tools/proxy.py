@@ -12,7 +12,7 @@ Invariants
 2. A connection that is reset is reset at both ends.
 3. Threads: one, with its own event loop. Methods of `FaultProxy` may be called from any other and return when done.
 
-Used where network namespaces are unavailable, and by the fixture `txndb_cluster`.
+Used where network namespaces are unavailable, by the fixture `txndb_cluster`, and by `txndb demo --regions`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
-from txndb.testing.retryfilter import FailurePlan, RetryFilter
+from txndb.tools.retryfilter import FailurePlan, RetryFilter
 
 Link = tuple[int, int]
 """A link is (dialling node, dialled node). 0 stands for a process that is not a node."""

@@ -1,0 +1,78 @@
+"""The ranges and locks of hash-sharded indexes, on three simulated nodes."""
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.cluster.sqlnode import SqlNode
+from txndb.errors import TxndbError, UnavailableError
+
+CREATE = "CREATE TABLE s (id int PRIMARY KEY USING HASH WITH (bucket_count = 3), v int)"
+FILL = "INSERT INTO s SELECT 10 * i, 0 FROM generate_series(1, 60) i"
+BUCKETS = ["/s/s_pkey", "/s/s_pkey/bucket 1", "/s/s_pkey/bucket 2"]
+
+
+def starts(world):
+    found = world.sql("SELECT start_key FROM txndb_internal.ranges WHERE start_key LIKE '/s/%' ORDER BY 1")
+    return [key for (key,) in found]
+
+
+def test_each_bucket_has_a_range_that_is_not_merged_away():
+    world = PlaceWorld(range_merge_after=1)
+    world.sql("BEGIN", CREATE, "ROLLBACK")
+    assert len(world.ranges()) == 1
+    world.sql("BEGIN", CREATE, FILL, "COMMIT")
+    assert starts(world) == BUCKETS
+    world.sql("ALTER TABLE s SPLIT AT VALUES (300)")
+    assert starts(world) == sorted(BUCKETS + [f"/s/s_pkey/bucket {n}/300" for n in range(3)])
+    assert world.at(2, "SELECT id FROM s WHERE id > 280 ORDER BY id LIMIT 3") == [(290,), (300,), (310,)]
+    world.sql("ALTER TABLE s UNSPLIT ALL")
+    world.until(lambda: len(world.ranges()) == 4)
+    world.wait(3)
+    assert starts(world) == BUCKETS
+    world.sql("TRUNCATE s", "VACUUM")
+    world.until(lambda: starts(world) == BUCKETS)
+
+
+def test_splits_that_failed_are_made_up_for(monkeypatch):
+    async def fail(self, key):
+        raise UnavailableError("no leader")
+
+    world = PlaceWorld()
+    with monkeypatch.context() as patched:
+        patched.setattr(SqlNode, "split", fail)
+        world.sql(CREATE)
+    assert starts(world) == []
+    world.hosts[0].incarnation.spawn(world.node(1).sql.collect_garbage())
+    world.until(lambda: starts(world) == BUCKETS)
+
+
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
+def test_an_ordered_scan_locks_its_gaps_and_only_the_rows_that_it_returns(level):
+    world = PlaceWorld()
+    world.sql(CREATE, FILL, f"BEGIN ISOLATION LEVEL {level}")
+    assert world.sql("SELECT id FROM s ORDER BY id LIMIT 2 FOR UPDATE") == [(10,), (20,)]
+    other = world.connect(2)
+    world.execute(other, "SET lock_timeout = '50ms'", "UPDATE s SET v = 1 WHERE id = 600")
+    assert len(world.execute(other, "SELECT FROM s WHERE id IN (30, 40, 50, 60) FOR SHARE NOWAIT")) == 4
+    inserts = [f"INSERT INTO s VALUES ({n})" for n in range(11, 20)] if level == "SERIALIZABLE" else []
+    for blocked in ("UPDATE s SET v = 1 WHERE id = 20", *inserts):
+        with pytest.raises(TxndbError) as caught:
+            world.execute(other, blocked)
+        assert caught.value.code == "55P03"
+
+
+def test_a_conflict_names_the_key():
+    world = PlaceWorld()
+    world.sql(CREATE, FILL, "BEGIN", "SELECT FROM s WHERE id = 10")
+    younger = world.connect(2)
+    world.execute(younger, "BEGIN", "UPDATE s SET v = 1 WHERE id = 20")
+    world.sql("UPDATE s SET v = 2 WHERE id = 20", "COMMIT")
+    with pytest.raises(TxndbError) as caught:
+        world.execute(younger, "COMMIT")
+    assert 'table "s" key (id)=(20)' in caught.value.detail
+
+
+def test_it_needs_cluster_version_9():
+    with pytest.raises(TxndbError, match="hash-sharded indexes cannot be made before"):
+        LeaseWorld(binary_version=8).at(1, CREATE)

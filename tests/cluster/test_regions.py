@@ -1,0 +1,97 @@
+"""The round trips that statements cost between regions, counted in virtual time, and the loss of a region."""
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+from txndb.limits import CATALOG_LEASE_US
+from txndb.sim.machine.network import NetworkOptions
+
+ONE_WAY_US = ((0, 30_000, 40_000), (30_000, 0, 65_000), (40_000, 65_000, 0))
+"""Node 1 leads the catalog, and node 3 the table. Their round trip is 80 ms."""
+LOCAL_MS = 9
+"""Disks and links within a region take less than this for any statement."""
+UPDATE = "UPDATE t SET v = v + 1 WHERE k = 1"
+FOLLOWER = "SELECT v FROM t AS OF SYSTEM TIME follower_read_timestamp() WHERE k = 1"
+
+
+@pytest.fixture(autouse=True)
+def as_in_production(monkeypatch):
+    monkeypatch.setattr("tests.cluster.leaseworld.LEASE_US", CATALOG_LEASE_US)
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
+
+
+def regional(nodes=3):
+    world = LeaseWorld(started=nodes, machines=nodes, network=NetworkOptions(regions_us=ONE_WAY_US))
+    world.at(
+        1,
+        "ALTER RANGE default CONFIGURE ZONE USING lease_preferences = '[[+region=r0]]'",
+        "CREATE TABLE t (k int PRIMARY KEY, v int, u int UNIQUE)",
+        "INSERT INTO t VALUES (1, 0)",
+        "ALTER TABLE t CONFIGURE ZONE USING lease_preferences = '[[+region=r2]]'",
+    )
+    world.wait(8)
+    return world
+
+
+def wide_ms(world, session, *statements):
+    """Return how long statements take, rounded down to the tens of milliseconds in which round trips are given."""
+
+    async def timed():
+        began_us = world.loop.now_us
+        for sql in statements:
+            await session.execute(sql)
+        return (world.loop.now_us - began_us) // 1000
+
+    tens, rest = divmod(world.run(timed()), 10)
+    assert rest < LOCAL_MS
+    return 10 * tens
+
+
+@pytest.mark.parametrize(
+    ("node", "statements", "expected_ms"),
+    [
+        (3, [UPDATE], 80),
+        (3, ["INSERT INTO t VALUES (2 + (random() * 1e9)::int, 0, (random() * 1e9)::int)"], 80),
+        (3, ["BEGIN", "SELECT v FROM t WHERE k = 1", UPDATE, "COMMIT"], 80),
+        (3, ["SELECT v FROM t WHERE k = 1"], 0),
+        (1, ["SELECT v FROM t WHERE k = 1"], 80),
+        (2, ["INSERT INTO t (k) VALUES (2 + (random() * 1e9)::int)"], 130 + 80),
+        (2, [UPDATE], 2 * 130 + 80),
+        (1, [FOLLOWER], 0),
+        (2, [FOLLOWER], 0),
+        (2, ["SELECT v FROM t AS OF SYSTEM TIME with_max_staleness('10s')"], 0),
+    ],
+)
+def test_round_trips(node, statements, expected_ms):
+    """The statements come at intervals that outlast a catalog lease in all, and the quiescence of a near quorum."""
+    world = regional()
+    session = world.connect(node)
+    world.execute(session, UPDATE, *statements)
+    for pause_s in (1.5, 0, 0.3, 5, 5, 5):
+        world.wait(pause_s)
+        assert wide_ms(world, session, *statements) == expected_ms
+
+
+def test_a_serial_key_costs_no_further_round_trip_within_a_block():
+    world = regional()
+    world.at(1, "CREATE SEQUENCE s START 2")
+    session, insert = world.connect(3), "INSERT INTO t (k) VALUES (nextval('s'))"
+    world.execute(session, insert, insert)
+    for _ in range(12):
+        world.wait(0.4)
+        assert wide_ms(world, session, insert) == 80
+
+
+def test_a_region_is_lost_with_both_its_nodes():
+    world = regional(nodes=6)
+    for one in world.node(1).descriptors():
+        assert sorted((node - 1) % 3 for node in one.sure_nodes()) == [0, 1, 2]
+    session = world.connect(2)
+    world.execute(session, UPDATE)
+    for number in (1, 4):
+        world.hosts[number - 1].power_off()
+    began_us = world.loop.now_us
+    world.execute(session, UPDATE)
+    assert world.loop.now_us - began_us < 4_000_000
+    world.wait(6)
+    assert world.at(5, FOLLOWER) == [(2,)]

@@ -1,0 +1,28 @@
+"""`txndb demo --regions`."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from txndb.tools.cli import demo
+
+
+@pytest.mark.process
+def test_no_commit_is_quicker_than_a_round_trip_and_follower_reads_are() -> None:
+    """A busy machine adds to all times, so `tests/cluster/test_regions.py` has the exact ones."""
+    done = CliRunner().invoke(demo, ["--regions", "--json", "--seconds=1"])
+    assert done.exit_code == 0, done.output
+    result = json.loads(done.stdout)
+    assert result["ok"] and result["killed_node"] == 1
+    assert [one["round_trip_ms"] for one in result["regions"]] == [60, 60, 80, 130, 130, 60, 60, 80]
+    for one in result["regions"]:
+        assert one["commit_ms"] >= one["round_trip_ms"] and one["follower_read_ms"] < one["read_ms"], one
+
+
+@pytest.mark.parametrize("other", ["--grow", "--analytics", "--nodes=5", "--no-kill"])
+def test_options_that_do_not_fit_are_refused(other: str) -> None:
+    done = CliRunner().invoke(demo, ["--regions", other])
+    assert done.exit_code == 2 and "--regions" in done.output

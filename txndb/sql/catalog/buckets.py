@@ -1,0 +1,34 @@
+"""The keys at which hash-sharded indexes are split into ranges."""
+
+from __future__ import annotations
+
+from txndb.encoding.keys import bucket_prefixes, index_prefix
+from txndb.sql.catalog.descriptors import Descriptor, TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+
+
+def bucket_starts(catalog: Catalog, table: Descriptor | None) -> list[bytes]:
+    """Return the first key of each bucket of a table's indexes. A partitioned table stores nothing, and a temporary one
+    has only one writer, so these have none."""
+    if not isinstance(table, TableDesc) or table.strategy:
+        return []
+    sharded = [index for index in table.all_indexes if index.buckets]
+    if not sharded or catalog.is_temporary(table):
+        return []
+    starts = []
+    for index in sharded:
+        prefix = index_prefix(table.id, index.id)
+        starts += [
+            prefix,
+            *bucket_prefixes(prefix, index.buckets)[1:],
+        ]  # the first range has the index's start
+    return starts
+
+
+def new_bucket_starts(before: Catalog, after: Catalog) -> list[bytes]:
+    """Return the `bucket_starts` that a change of the catalog has added."""
+    added = (
+        set(bucket_starts(after, now)) - set(bucket_starts(before, was))
+        for was, now in after.changes_since(before)
+    )
+    return sorted(key for keys in added for key in keys)

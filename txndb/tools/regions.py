@@ -1,0 +1,178 @@
+"""`txndb demo --regions`: three regions with real delay between them, of which one is lost and comes back.
+
+Each region has a node, and a table whose lease it prefers. While the demo's transfers run, a client in each region
+times a commit in its own table, and two reads of the next region's table: one of the present, and a follower read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from contextlib import suppress
+from itertools import permutations
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+from rich.console import Group, RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from txndb.aio import Connection
+from txndb.client import Error
+from txndb.errors import UnavailableError
+from txndb.tools.demo import Demo, RegionResult, connect
+from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port
+from txndb.tools.proxy import FaultProxy
+
+if TYPE_CHECKING:
+    from txndb.tools.keyring import Keyring
+
+REGIONS: Final = ("virginia", "oregon", "ireland")
+"""The region of each node. The first leads the catalog, and is the one that is lost."""
+ROUND_TRIPS_MS: Final = ((0, 60, 80), (60, 0, 130), (80, 130, 0))
+PAUSE_S: Final = 0.5
+"""The mean pause of a client between transfers. A busy machine would add its own delay."""
+POLL_S: Final = 0.1
+STEP_S: Final = 60.0
+SAMPLES_MIN: Final = 5
+_PROBES: Final = (
+    "UPDATE {own} SET visits = visits + 1 WHERE id = 1",
+    "SELECT visits FROM {other} WHERE id = 1",
+    "SELECT visits FROM {other} AS OF SYSTEM TIME follower_read_timestamp() WHERE id = 1",
+)
+
+
+class RegionalCluster(LocalCluster):
+    """A node in each region. All that they send each other passes a proxy, which delays it."""
+
+    def __init__(self, directory: Path, keyring: Keyring | None = None) -> None:
+        super().__init__(directory, 0, keyring=keyring)
+        self._proxy = FaultProxy(lambda: {one.number: one.process.pid for one in self.nodes if one.process})
+        for number, region in enumerate(REGIONS, 1):
+            port = free_port()
+            advertised = f"{HOST}:{self._proxy.listen_for_peers(number, (HOST, port))}"
+            options = ["--locality", f"region={region}", "--advertise", advertised]
+            home = directory / f"node{number}"
+            self.nodes.append(LocalNode(number, home, options, rpc=f"{HOST}:{port}", keyring=keyring))
+        for a, b in permutations(range(len(REGIONS)), 2):
+            self._proxy.delay([(a + 1, b + 1)], ROUND_TRIPS_MS[a][b] / 2000)
+
+    def close(self) -> None:
+        """Stop the nodes, and then the proxy."""
+        try:
+            super().close()
+        finally:
+            self._proxy.close()
+
+
+class _Phase:
+    """The regions that are up, and the milliseconds that the probes of each took."""
+
+    def __init__(self, name: str, up: range) -> None:
+        self.name, self.up = name, up
+        self.samples: dict[int, list[list[float]]] = defaultdict(list)
+
+    def results(self) -> list[RegionResult]:
+        return [
+            RegionResult(
+                self.name,
+                REGIONS[at],
+                min(ROUND_TRIPS_MS[at][other] for other in self.up if other != at),
+                *(round(median(times), 1) for times in zip(*self.samples[at], strict=True)),
+            )
+            for at in self.up
+            if self.samples[at]
+        ]
+
+
+class RegionsScenario:
+    """The scenario of `--regions`, and its live display. Its three phases are measured for `seconds` in all."""
+
+    def __init__(self, seconds: float) -> None:
+        self._phase_s = seconds / 3
+        self._phases: list[_Phase] = []
+        self._steps = ["Each region gets a table, and takes its lease"]
+
+    def results(self) -> tuple[RegionResult, ...]:
+        return tuple(one for phase in self._phases for one in phase.results())
+
+    async def prepare(self, demo: Demo) -> None:
+        """Create the table of each region."""
+        async with await connect(demo.cluster.nodes[0]) as conn:
+            for region in REGIONS:
+                await conn.execute(f"CREATE TABLE {region} (id INT PRIMARY KEY, visits BIGINT NOT NULL)")
+                await conn.execute(f"INSERT INTO {region} VALUES (1, 0)")
+                preferences = f"'[[+region={region}]]'"
+                await conn.execute(
+                    f"ALTER TABLE {region} CONFIGURE ZONE USING lease_preferences = {preferences}"
+                )
+
+    async def play(self, demo: Demo) -> None:
+        """Measure all regions, then two, and then all again."""
+        cluster, everywhere = demo.cluster, range(len(REGIONS))
+        await self._measure(cluster, _Phase("three regions", everywhere))
+        victim = cluster.nodes[0]
+        demo.killed_node = victim.info.node
+        self._steps.append(f"The region {REGIONS[0]} is lost: its node is killed")
+        await asyncio.to_thread(victim.kill)
+        await self._measure(cluster, _Phase(f"{REGIONS[0]} lost", everywhere[1:]))
+        self._steps.append("It comes back, catches up, and takes its lease again")
+        await asyncio.to_thread(cluster.restart, victim)
+        await self._measure(cluster, _Phase(f"{REGIONS[0]} back", everywhere))
+
+    async def _measure(self, cluster: LocalCluster, phase: _Phase) -> None:
+        self._phases.append(phase)
+        try:
+            async with asyncio.timeout(STEP_S + self._phase_s):
+                await asyncio.gather(*(self._probe(cluster.nodes[at], at, phase) for at in phase.up))
+        except TimeoutError:
+            raise UnavailableError(f"a region does not serve after {STEP_S:g} s: {phase.name}") from None
+
+    async def _probe(self, node: LocalNode, at: int, phase: _Phase) -> None:
+        """Time the probes from one region, once it leads its table."""
+        own, other = REGIONS[at], REGIONS[(at + 1) % len(REGIONS)]
+        probes, samples = [sql.format(own=own, other=other) for sql in _PROBES], phase.samples[at]
+        async with await connect(node) as conn:
+            while not await _is_settled(conn, own, node, probes):  # noqa: ASYNC110 - it asks the cluster
+                await asyncio.sleep(POLL_S)
+            end_s = time.monotonic() + self._phase_s
+            while time.monotonic() < end_s or len(samples) < SAMPLES_MIN:
+                samples.append([await _timed_ms(conn, sql) for sql in probes])
+                await asyncio.sleep(POLL_S)
+
+    def picture(self, demo: Demo) -> RenderableType:
+        """Render the medians so far."""
+        table = Table("", "client in", box=None)
+        for title in (
+            "round trip to\nnearest region",
+            "commit",
+            "read of another\nregion's table",
+            "follower\nread",
+        ):
+            table.add_column(title, justify="right")
+        for phase in self._phases:
+            for at, one in enumerate(phase.results()):
+                times = (f"{ms:.1f} ms" for ms in (one.commit_ms, one.read_ms, one.follower_read_ms))
+                table.add_row("" if at else one.phase, one.region, f"{one.round_trip_ms} ms", *times)
+        tally = f"{demo.tally.transfers:,} transfers between all regions, total {demo.tally.total:,}"
+        return Group(Text("\n".join(self._steps)), "", table, "", Text(tally))
+
+
+async def _is_settled(conn: Connection, table: str, node: LocalNode, probes: list[str]) -> bool:
+    """Whether a node leads its region's table, and the probes work: a follower read needs a table of some age."""
+    with suppress(Error):
+        cursor = await conn.execute(f"SHOW RANGES FROM TABLE {table}")
+        column = [one[0] for one in cursor.description or ()].index("leaseholder")
+        if {row[column] for row in await cursor.fetchall()} == {node.info.node}:
+            for sql in probes:
+                await conn.execute(sql)
+            return True
+    return False
+
+
+async def _timed_ms(conn: Connection, sql: str) -> float:
+    began_s = time.perf_counter()
+    await conn.execute(sql)
+    return (time.perf_counter() - began_s) * 1000
