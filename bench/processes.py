@@ -14,11 +14,16 @@ import psycopg
 
 from txndb.tools.localcluster import LocalNode
 
-ROWS, RANGES, CLIENTS, SECONDS, ROUNDS = 20_000, 4, 16, 2, 3
-KEY = f"\\set id random(0, {ROWS - 200})\n"
+ROWS, RANGES, CLIENTS, SECONDS, ROUNDS = 20_000, 4, 64, 2, 5
+KEY = f"\\set id random(0, {ROWS - 2000})\n"
+REPORT = (
+    "SELECT id % 10, sum(balance), string_agg(upper(name), ',' ORDER BY name DESC) "
+    "FROM accounts WHERE id BETWEEN :id AND :id + "
+)
 WORKLOADS = {
-    "200 rows, grouped and sorted": "SELECT id % 10, sum(balance), string_agg(upper(name), ',' ORDER BY name DESC) "
-    "FROM accounts WHERE id BETWEEN :id AND :id + 199 GROUP BY 1 ORDER BY 1",
+    "500 hashes, without a table": "SELECT sum(length(md5(i::text))) FROM generate_series(1, 500) i",
+    "2,000 rows, grouped and sorted": REPORT + "1999 GROUP BY 1 ORDER BY 1",
+    "200 rows, grouped and sorted": REPORT + "199 GROUP BY 1 ORDER BY 1",
     "point select": "SELECT balance FROM accounts WHERE id = :id",
     "single-row update": "UPDATE accounts SET balance = balance + 1 WHERE id = :id",
 }
@@ -41,7 +46,9 @@ def load(url: str, processes: int) -> None:
 
 def throughput(url: str, statement: str) -> float:
     command = ["pgbench", "-n", "-M", "prepared", f"-c{CLIENTS}", f"-T{SECONDS}", "-f-", url]
-    done = subprocess.run(command, input=KEY + statement, capture_output=True, text=True, check=True)
+    done = subprocess.run(
+        command, input=f"{KEY}{statement};\n", stdout=subprocess.PIPE, text=True, check=True
+    )
     return float(re.findall(r"tps = ([\d.]+)", done.stdout)[0])
 
 
