@@ -178,7 +178,7 @@ class Supervisor:
         assert self._listener is not None
         await self._listener.start_serving()
         if infos := [worker.ready for worker in self._workers if worker.ready is not None]:
-            start_s, nodes = round(time.monotonic() - began_s, 3), tuple(info.node for info in infos)
+            start_s, nodes = round(time.monotonic() - began_s, 3), tuple(sorted(info.node for info in infos))
             ready = msgspec.structs.replace(infos[0], pid=os.getpid(), start_s=start_s, nodes=nodes)
             if self._config.ready_file is not None:
                 write_atomically(self._config.ready_file, msgspec.json.encode(ready) + b"\n", 0o644)
