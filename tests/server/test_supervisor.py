@@ -12,8 +12,11 @@ from urllib.request import urlopen
 import psycopg
 import pytest
 
+import txndb
 from txndb.server import resources
-from txndb.server.config import ConfigError, parse_processes
+from txndb.server.config import ConfigError, ServerConfig, parse_processes
+from txndb.server.disk.machinedir import MachineDir
+from txndb.server.supervisor import Supervisor
 from txndb.tools.localcluster import LocalNode
 
 pytestmark = pytest.mark.process
@@ -95,14 +98,21 @@ def test_two_processes_have_one_address_one_health_check_and_one_signal(machine)
     until(lambda: urlopen(f"http://{machine.info.http}/healthz").close() is None)
 
     pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
-    assert machine.stop() == 0
+    with psycopg.connect(machine.url) as writer:  # the other process has no client, but one of the rows
+        writer.execute("INSERT INTO t VALUES (0), (101)")
+        machine.process.terminate()
+        until(lambda: machine.log_path.read_text().count("stopping: draining") == 2)
+        writer.execute("SELECT pg_sleep(0.5)")
+    assert machine.process.wait(60) == 0
     assert all(map(has_ended, pids))
+    with pytest.raises(txndb.Error, match="data of several processes"):
+        txndb.connect(machine.directory / "data")
     assert "holds the data of 2 processes" in refusal(machine)
 
 
 def test_workers_end_with_a_killed_supervisor_and_one_can_be_decommissioned(machine):
     query(machine, "CREATE TABLE t AS SELECT 7")
-    assert "process 1: the data directory" in refusal(machine, "--processes", "2", "--sql", "127.0.0.2")
+    assert "is in use by another node" in refusal(machine, "--processes", "2", "--sql", "127.0.0.2")
     pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
     machine.kill()
     until(lambda: all(map(has_ended, pids)))
@@ -112,6 +122,16 @@ def test_workers_end_with_a_killed_supervisor_and_one_can_be_decommissioned(mach
     until((machine.directory / "data/processes/2.decommissioned").exists)
     assert gateways(machine) == {1}
     assert query(machine, "TABLE t") == [(7,)]
+    machine.stop()
+    (machine.directory / "data/processes/1.decommissioned").touch()
+    assert "are decommissioned" in refusal(machine, "--processes", "2")
+
+
+def test_further_processes_listen_where_they_advertise(tmp_path):
+    config = ServerConfig(tmp_path, advertise="db1:7000")
+    supervisor = Supervisor(config, MachineDir(tmp_path), 2)
+    second = supervisor._config_of(supervisor._workers[1], config, config.listeners({})["rpc"])
+    assert (second.rpc, second.advertise) == ("127.0.0.1:7434", "db1:7001")
 
 
 @pytest.mark.parametrize("text", ["0", "-1", "two", "", "257"])

@@ -24,9 +24,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from txndb.cluster.environment import Receiver
-from txndb.errors import ShutdownError, UnavailableError
+from txndb.errors import ShutdownError, StoreError, UnavailableError
 from txndb.ids import NodeId
 from txndb.server.disk.datadir import DataDir
+from txndb.server.disk.machinedir import MachineDir
 from txndb.server.environment import RealEnvironment, exception_handler
 from txndb.server.main import new_event_loop
 from txndb.server.timesource import make_time_source
@@ -132,6 +133,9 @@ class Embedded:
         self._loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
         self._loop.set_exception_handler(exception_handler(self._on_fatal))
+        if self._path is not None and MachineDir(self._path).stored() != [1]:
+            hint = "Serve it with txndb start --processes, and connect by its URL."
+            raise StoreError(f"{self._path} holds the data of several processes", hint=hint)
         data = DataDir.open(self._path) if self._path is not None else None
         async with contextlib.AsyncExitStack() as stack:
             if data is not None:

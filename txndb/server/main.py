@@ -27,6 +27,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from importlib import metadata
+from itertools import count
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -84,9 +85,13 @@ class ReadyInfo(msgspec.Struct, frozen=True):
 class Parent(Protocol):
     """The supervisor of a node that is one of several processes. It owns the SQL address."""
 
+    serves_http: bool
+
     def on_listening(self, rpc: str) -> None: ...
     def pass_clients_to(self, pg: PgServer) -> None: ...
     def on_stopping(self, *, is_decommissioned: bool) -> None: ...
+    async def wait_for_siblings(self) -> None:
+        """Return when no process that stops together with this one needs its ranges any more."""
 
 
 async def check_bindable(host: str, port: int) -> int:
@@ -156,7 +161,7 @@ class NodeProcess:
         members = [parse_address(address) for address in config.join]
         if rpc_at.fallback and any(port == rpc_at.port and is_loopback(host) for host, port in members):
             rpc_at = Listener(rpc_at.host, 0)  # The default port belongs to the node that this one joins.
-        for name in ("http",) if self._parent else ("sql", "http"):
+        for name in ["sql", "http"] if self._parent is None else ["http"] * self._parent.serves_http:
             await bind(name, listeners[name], check_bindable)  # Fail before bootstrapping or joining.
         rpc = await bind("rpc", rpc_at, transport.listen)
         self._environment = environment = RealEnvironment(
@@ -173,7 +178,7 @@ class NodeProcess:
         if config.certs is not None:
             self._advice = asyncio.create_task(access.log_password_hint(authenticator, sql))
         if self._data is not None:
-            self._data.remember_addresses({"sql": sql, "rpc": rpc, "http": http})
+            self._data.remember_addresses({"sql": sql, "rpc": rpc} | ({"http": http} if http else {}))
         self.serving = True
         await transport.set_serving(True)
         self.ready = self._ready_info(sql, rpc, http, node.status())
@@ -204,6 +209,8 @@ class NodeProcess:
         if self._node is not None:
             if drain:
                 await self._node.drain()
+                if self._parent is not None:
+                    await self._parent.wait_for_siblings()
             await self._node.close()
         if self._pg is not None:
             await self._pg.close()
@@ -273,6 +280,8 @@ class NodeProcess:
         if self._parent is not None and self._pg is not None:
             siblings = Siblings(node, self._pg, lambda: {**source.metrics(), **process_metrics()})
             source.trouble, source.metrics_by_node = siblings.why_not_serving, siblings.metrics
+            if not self._parent.serves_http:
+                return ""
         self._http = HttpServer(source, authenticator, access.certificates)
         return await bind("http", listener, self._http.start)
 
@@ -360,10 +369,10 @@ async def serve(
     """Run a node until SIGTERM or SIGINT, or until it is decommissioned."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(exception_handler(end_process))
-    asked_to_stop = asyncio.Event()
+    asked_to_stop, signals = asyncio.Event(), count()
 
     def on_signal() -> None:
-        if asked_to_stop.is_set():
+        if next(signals):
             os._exit(EXIT_INTERRUPTED)
         asked_to_stop.set()
 

@@ -5,8 +5,9 @@ ready worker (`txndb.server.worker`) in turn. The first worker listens at the HT
 
 Invariants:
 1. No worker outlives the supervisor for longer than a graceful stop takes, even after SIGKILL.
-2. A worker that ends is restarted, unless it was decommissioned or the machine has not been ready yet. In the last case
-   the whole start fails with the worker's reason.
+2. A worker that ends is restarted, unless it was decommissioned, its disk has failed, or the machine has not been ready
+   yet. In the last case the whole start fails with the worker's reason.
+3. When the machine stops, each worker serves its ranges until the clients of all have left.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 import msgspec
@@ -30,10 +31,10 @@ import msgspec
 from txndb.cluster.machines import TIER
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError
-from txndb.server.config import ConfigError, ServerConfig
-from txndb.server.disk.datadir import read_addresses, write_atomically
+from txndb.server.config import ConfigError, Listener, ServerConfig
+from txndb.server.disk.datadir import DataDir, read_addresses, write_atomically
 from txndb.server.disk.machinedir import MachineDir
-from txndb.server.environment import stderr_event
+from txndb.server.environment import EXIT_FATAL, stderr_event
 from txndb.server.main import (
     EXIT_INTERRUPTED,
     ReadyInfo,
@@ -54,23 +55,25 @@ RESTART_MAX_S: Final = 10.0
 class Worker:
     """One of the machine's processes, over all its restarts."""
 
-    def __init__(self, number: int, on_change: Callable[[], None]) -> None:
-        self.number, self._on_change = number, on_change
+    def __init__(self, number: int, on_change: Callable[[], None], *, is_first: bool) -> None:
+        self.number, self._on_change, self._is_first = number, on_change, is_first
         self.rpc = self.failure = ""
         self.ready: ReadyInfo | None = None
-        self.is_decommissioned = False
+        self.is_decommissioned = self.has_failed = self.is_drained = False
         self._process: asyncio.subprocess.Process | None = None
         self._channel: socket.socket | None = None
 
     async def run(self, config: ServerConfig, stop: asyncio.Event) -> int:
         """Run the process until it ends, and return its exit code."""
-        self.failure = ""
+        self.failure, self.is_drained = "", False
+        # A file in the working directory must not replace a module, unless it does so in this process too.
+        options = [] if os.getcwd() in sys.path else ["-P"]
         channel, theirs = socket.socketpair()
         with channel:
             with theirs:
                 # In a process group of its own, Ctrl-C at the terminal reaches it only through the supervisor.
                 process = self._process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, "-m", "txndb.server.worker", str(theirs.fileno())),
+                    *(sys.executable, *options, "-m", "txndb.server.worker", str(theirs.fileno())),
                     stdin=asyncio.subprocess.PIPE,
                     stdout=asyncio.subprocess.PIPE,
                     pass_fds=[theirs.fileno()],
@@ -80,18 +83,20 @@ class Worker:
             channel.setblocking(False)
             self._channel = channel
             stdin = process.stdin
-            stdin.write(pickle.dumps((self.number, config, gc.get_threshold())))
+            stdin.write(pickle.dumps((self.number, config, self._is_first, gc.get_threshold())))
             stopping = asyncio.create_task(stop.wait())
             stopping.add_done_callback(lambda _: stdin.close())
             async for line in process.stdout:
                 self._on_status(msgspec.json.decode(line, type=Status))
-            self.ready = None
+            self.ready, self.is_drained = None, True
             stopping.cancel()
+            self._on_change()
         return await process.wait()
 
     def _on_status(self, status: Status) -> None:
         self.rpc, self.ready, self.failure = status.rpc or self.rpc, status.ready, status.failure
         self.is_decommissioned |= status.is_decommissioned
+        self.is_drained |= status.is_drained
         self._on_change()
 
     def take(self, descriptor: int) -> bool:
@@ -100,6 +105,11 @@ class Worker:
             with suppress(OSError):
                 return socket.send_fds(self._channel, [b"c"], [descriptor]) > 0
         return False
+
+    def release(self) -> None:
+        """Let a process that has drained close its node."""
+        if self.is_drained and self._channel is not None:
+            self._channel.close()
 
     def kill(self) -> None:
         if self._process is not None:
@@ -127,7 +137,8 @@ class Supervisor:
     def __init__(self, config: ServerConfig, directory: MachineDir, processes: int) -> None:
         self._config, self._directory = config, directory
         self._changed, self._stop = asyncio.Event(), asyncio.Event()
-        self._workers = [Worker(number, self._changed.set) for number in directory.numbers(processes)]
+        numbers = directory.numbers(processes)
+        self._workers = [Worker(one, self._on_change, is_first=one == numbers[0]) for one in numbers]
         self._tasks: list[asyncio.Task[None]] = []
         self._listener: asyncio.Server | None = None
         self._was_ready = False
@@ -153,6 +164,18 @@ class Supervisor:
         if self._failure:
             raise StoreError(self._failure)
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether a worker has stopped after a fatal error."""
+        return any(worker.has_failed for worker in self._workers)
+
+    def _on_change(self) -> None:
+        self._changed.set()
+        started = self._workers[: len(self._tasks)]
+        if not self._stop.is_set() or all(worker.is_drained for worker in started):
+            for worker in started:
+                worker.release()
+
     def _on_signal(self) -> None:
         if self._stop.is_set():
             for worker in self._workers:
@@ -164,19 +187,17 @@ class Supervisor:
         began_s, (first, *others) = time.monotonic(), self._workers
         remembered = read_addresses(self._directory.path)
         listeners = self._config.listeners(remembered)
-        shared = self._shared_config(await bind("sql", listeners["sql"], self._bind))
-        configs = [self._config_of(worker, shared, listeners["rpc"].host) for worker in self._workers]
+        with closing(DataDir.open(self._directory.path_of(first.number))):
+            shared = self._shared_config(await bind("sql", listeners["sql"], self._bind))
+        configs = [self._config_of(worker, shared, listeners["rpc"]) for worker in self._workers]
         self._keep(first, dataclasses.replace(configs[0], http=shared.http or remembered.get("http")))
-        if not await self._until(lambda: bool(first.rpc) or first.is_decommissioned):
+        if not await self._until(lambda: bool(first.rpc)):
             return
         for worker, config in zip(others, configs[1:], strict=True):
-            join = tuple(filter(None, (first.rpc, *config.join)))
-            self._keep(worker, dataclasses.replace(config, join=join, init=False))
+            self._keep(worker, dataclasses.replace(config, join=(first.rpc, *config.join), init=False))
         if not await self._until(lambda: all(one.ready or one.is_decommissioned for one in self._workers)):
             return
         self._was_ready = True
-        assert self._listener is not None
-        await self._listener.start_serving()
         if infos := [worker.ready for worker in self._workers if worker.ready is not None]:
             start_s, nodes = round(time.monotonic() - began_s, 3), tuple(sorted(info.node for info in infos))
             ready = msgspec.structs.replace(infos[0], pid=os.getpid(), start_s=start_s, nodes=nodes)
@@ -187,7 +208,7 @@ class Supervisor:
     async def _bind(self, host: str, port: int) -> int:
         turn = deque(self._workers)
         self._listener = await asyncio.get_running_loop().create_server(
-            lambda: _PassedOn(turn), host, port, backlog=BACKLOG, reuse_address=True, start_serving=False
+            lambda: _PassedOn(turn), host, port, backlog=BACKLOG, reuse_address=True
         )
         return int(self._listener.sockets[0].getsockname()[1])
 
@@ -209,21 +230,19 @@ class Supervisor:
             stop_with_stdin=True,
         )
 
-    def _config_of(self, worker: Worker, shared: ServerConfig, rpc_host: str) -> ServerConfig:
+    def _config_of(self, worker: Worker, shared: ServerConfig, rpc: Listener) -> ServerConfig:
         """Process N listens N - 1 ports above those that --rpc and --advertise name, or else at a free port."""
         offset = worker.number - 1
         if not offset:
             return shared
-        rpc_port = shared.listeners({})["rpc"].port if shared.rpc else 0
-        advertise = shared.advertise
+        advertise, rpc_port = shared.advertise, shared.listeners({})["rpc"].port if shared.rpc else 0
         if advertise is not None and ":" in advertise:
-            advertise = _address_above(*parse_address(advertise), offset)
+            advertise, rpc_port = _address_above(*parse_address(advertise), offset), rpc.port
         return dataclasses.replace(
             shared,
             data_dir=self._directory.path_of(worker.number),
-            rpc=_address_above(rpc_host, rpc_port, offset),
+            rpc=_address_above(rpc.host, rpc_port, offset),
             advertise=advertise,
-            http=shared.http if worker is self._workers[0] else "127.0.0.1:0",
         )
 
     def _keep(self, worker: Worker, config: ServerConfig) -> None:
@@ -232,7 +251,8 @@ class Supervisor:
         self._tasks.append(task)
 
     def _on_worker_gone(self, task: asyncio.Task[None]) -> None:
-        if task.cancelled() or task.exception() or all(one.is_decommissioned for one in self._workers):
+        all_gone = all(one.is_decommissioned or one.has_failed for one in self._workers)
+        if task.cancelled() or task.exception() or all_gone:
             self._stop.set()
 
     async def _keep_running(self, worker: Worker, config: ServerConfig) -> None:
@@ -241,18 +261,23 @@ class Supervisor:
             began_s = time.monotonic()
             try:
                 code = await worker.run(config, self._stop)
+                worker.has_failed = code == EXIT_FATAL
                 why = worker.failure or (f"signal {-code}" if code < 0 else f"exit code {code}")
             except OSError as error:
-                why = f"it cannot be started: {error.strerror}"
+                why, worker.is_drained = f"it cannot be started: {error.strerror}", True
             if worker.is_decommissioned:
                 self._directory.mark_decommissioned(worker.number)
                 stderr_event(f"process {worker.number} is decommissioned, and is not started again")
-                return
+                if worker.rpc or worker is not self._workers[0]:
+                    return  # otherwise the others have no node to join
             if self._stop.is_set():
                 return
             if not self._was_ready:
                 self._failure = f"process {worker.number}: {why}"
                 self._stop.set()
+                return
+            if worker.has_failed:
+                stderr_event(f"process {worker.number} has stopped after a fatal error, and is not restarted")
                 return
             has_run = time.monotonic() - began_s > RESTART_MAX_S
             pause_s = RESTART_MIN_S if has_run else min(max(RESTART_MIN_S, 2 * pause_s), RESTART_MAX_S)
@@ -274,11 +299,16 @@ def run_machine(
 ) -> tuple[int, str]:
     """Run so many nodes, or one for each core, with the result of `txndb.server.main.run_node`."""
 
+    has_failed = False
+
     async def serve() -> None:
+        nonlocal has_failed
         assert config.data_dir is not None
         directory = MachineDir(config.data_dir)
-        count = processes or max(usable_cores(), len(directory.stored()))
-        await Supervisor(config, directory, count).serve(announce)
+        supervisor = Supervisor(config, directory, processes or max(usable_cores(), len(directory.stored())))
+        await supervisor.serve(announce)
+        has_failed = supervisor.has_failed
 
     # `_PassedOn` needs a loop that starts to read a connection only after `connection_made`.
-    return run_service(serve, asyncio.SelectorEventLoop)
+    result = run_service(serve, asyncio.SelectorEventLoop)
+    return (EXIT_FATAL, "a process has stopped after a fatal error") if has_failed else result

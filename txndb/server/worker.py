@@ -31,6 +31,8 @@ class Status(msgspec.Struct, frozen=True, omit_defaults=True):
     """The worker has locked its directory, and peers reach it at this address."""
     ready: ReadyInfo | None = None
     is_stopping: bool = False
+    is_drained: bool = False
+    """Its clients have left. It serves its ranges until the supervisor closes the socket."""
     is_decommissioned: bool = False
     failure: str = ""
 
@@ -43,8 +45,9 @@ def tell(status: Status) -> None:
 class SupervisorLink:
     """A worker's connection with its supervisor (`txndb.server.main.Parent`)."""
 
-    def __init__(self, channel: socket.socket) -> None:
-        self._channel = channel
+    def __init__(self, channel: socket.socket, *, serves_http: bool) -> None:
+        self._channel, self.serves_http = channel, serves_http
+        self._closed = asyncio.Event()
         self._attaching: set[asyncio.Task[None]] = set()
 
     def on_listening(self, rpc: str) -> None:
@@ -52,6 +55,10 @@ class SupervisorLink:
 
     def on_stopping(self, *, is_decommissioned: bool) -> None:
         tell(Status(is_stopping=True, is_decommissioned=is_decommissioned))
+
+    async def wait_for_siblings(self) -> None:
+        tell(Status(is_drained=True))
+        await self._closed.wait()
 
     def pass_clients_to(self, pg: PgServer) -> None:
         self._channel.setblocking(False)
@@ -62,8 +69,11 @@ class SupervisorLink:
             data, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
         except BlockingIOError:
             return
+        except OSError:
+            data, descriptors = b"", []
         if not data:
             asyncio.get_running_loop().remove_reader(self._channel)
+            self._closed.set()
         for descriptor in descriptors:
             task = asyncio.create_task(_attach(pg, socket.socket(fileno=descriptor)))
             self._attaching.add(task)
@@ -78,10 +88,10 @@ async def _attach(pg: PgServer, client: socket.socket) -> None:
 
 
 def main() -> int:
-    number, config, gc_thresholds = pickle.load(sys.stdin.buffer)
+    number, config, serves_http, gc_thresholds = pickle.load(sys.stdin.buffer)
     gc.set_threshold(*gc_thresholds)
     environment.log_prefix = f"process {number}: "
-    link = SupervisorLink(socket.socket(fileno=int(sys.argv[1])))
+    link = SupervisorLink(socket.socket(fileno=int(sys.argv[1])), serves_http=serves_http)
     code, message = run_node(config, lambda ready: tell(Status(ready=ready)), link)
     if message:
         tell(Status(failure=message, is_decommissioned=" is decommissioned." in message))

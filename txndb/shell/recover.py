@@ -67,12 +67,16 @@ def recover(data: Path, lost: list[int], chosen: list[int], yes: bool) -> None:
 async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> None:
     from txndb.cluster.quorum_recovery import QuorumRecovery
     from txndb.server.disk.datadir import DataDir
+    from txndb.server.disk.machinedir import MachineDir
     from txndb.server.embedded import NoPeers
     from txndb.server.environment import RealEnvironment
     from txndb.server.timesource import make_time_source
 
     if not (path / "engine").is_dir():
         raise StoreError(f"{path} holds no node's data")
+    machine = MachineDir(path)
+    if others := [str(machine.path_of(number)) for number in machine.stored() if number > 1]:
+        click.echo(f"This concerns process 1 only. Run the command for the others too: {', '.join(others)}")
     with closing(DataDir.open(path)) as data:
         environment = RealEnvironment(data, make_time_source("auto"), NoPeers())
         try:

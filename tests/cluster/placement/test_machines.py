@@ -38,3 +38,18 @@ def test_a_further_machine_counts_for_more_than_an_even_share_of_regions():
     others = [view(4, "us", "c"), view(5, "eu", "d")]
     assert choose_change(voters, others, Zone(num_replicas=4), balance=True).add == 5
     assert choose_change(voters, others[:1], Zone(num_replicas=4), balance=True) is None
+
+
+def test_a_large_machine_has_one_vote_on_clocks():
+    world = LeaseWorld(started=6, machines=6, localities=on_machines(*"abcaaa"))
+    for number in (1, 4, 5, 6):
+        world.hosts[number - 1].clock.jump(5_000_000)
+    world.wait(5)
+    assert [number for number in range(1, 7) if not world.node(number).clock.contradicted] == [2, 3]
+
+
+def test_a_large_machine_that_is_lost_is_replaced():
+    world = PlaceWorld(7, localities=on_machines(*"abcdccc"), rebalance=False)
+    for number in (3, 5, 6, 7):
+        world.hosts[number - 1].kill()
+    world.until(lambda: world.holders() == [[1, 2, 4]])

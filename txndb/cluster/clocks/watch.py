@@ -14,7 +14,8 @@ is enough, for both may serve and one of them is wrong; and members on another h
 
 Invariants:
 1. While all members are within E no node is fenced, whatever the delays.
-2. One answer of each member counts, of this round only, whatever addresses it has or had.
+2. One answer of each member counts, of this round only, whatever addresses it has or had. The processes of one machine
+   share a clock, and so have one vote.
 
 It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.background`.
 """
@@ -28,6 +29,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.cluster.environment import Environment
+from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.wire.messages import Member
 from txndb.errors import TxndbError
 from txndb.ids import NodeId
@@ -87,8 +89,9 @@ async def _ask(env: Environment, address: str, span_us: int) -> tuple[ClockReadi
 class ClockWatch:
     """Compares this node's clock with those of the other members."""
 
-    def __init__(self, env: Environment, clock: Clock) -> None:
+    def __init__(self, env: Environment, clock: Clock, locality: tuple[str, ...] = ()) -> None:
         self._env = env
+        self._machine = machine_of(NodeId(0), locality)
         self._clock = clock
         self.serving: dict[NodeId, None] = {}
         """The other members that may hold leases, according to their last answers."""
@@ -136,11 +139,12 @@ class ClockWatch:
     def _judge(
         self, found: list[tuple[ClockReading, bool]], others: Mapping[NodeId, Member], host_id: str | None
     ) -> None:
-        votes = {
-            theirs.node: agrees
-            for theirs, agrees in found
-            if host_id is None or others[theirs.node].host_id == host_id or theirs.serves
-        }
+        votes: dict[str | NodeId, bool] = {}
+        for theirs, agrees in found:
+            member = others[theirs.node]
+            machine = machine_of_member(member)
+            if machine != self._machine and (host_id is None or member.host_id == host_id or theirs.serves):
+                votes[machine] = agrees or votes.get(machine, False)
         agree = 1 + sum(votes.values())
         disagree = 1 + len(votes) - agree
         outvoted = disagree > agree or (host_id is not None and disagree == agree)

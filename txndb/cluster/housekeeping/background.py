@@ -52,7 +52,9 @@ class BackgroundTasks:
         self._decisions_seen: dict[bytes, int] = {}
         self._handles: dict[str, asyncio.TimerHandle] = {}
         self._stopped = False
-        self._clock_watch = ClockWatch(node.env, node.clock)
+        self._clock_watch = ClockWatch(
+            node.env, node.clock, tuple(map("=".join, node.options.locality.items()))
+        )
         self.silent_since_us = self._clock_watch.silent_since_us
         self._comparing = False
         self._flush_count = 0

@@ -2,8 +2,8 @@
 
 A node sends its report to all members when it has changed, and as a probe or an answer of the failure detector, which
 repairs a lost one. The probes, and the comparison of clocks, are all that an idle cluster sends. A node is *dead* when
-it has been silent for `node_dead_after` here and at a majority of the members (G10). Silence is counted only while this
-process runs, because a suspended process hears from no node.
+it has been silent for `node_dead_after` here and at a majority of the members' machines (G10). Silence is counted only
+while this process runs, because a suspended process hears from no node.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.cluster.machines import machine_of_member
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.placement.allocator import LOAD_MIN, NodeView
 from txndb.cluster.placement.keeper import PolicyKeeper
@@ -144,9 +145,12 @@ class StorePool:
         node = self._node
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
-        return (
-            majority_value([self._reports_silent(judge, member) for judge in self._observers_of(member)]) > 0
-        )
+        machines = {one.node: machine_of_member(one) for one in node.all_members()}
+        votes: dict[str | NodeId, bool] = {}
+        for judge in self._observers_of(member):
+            machine = machines.get(judge, judge)
+            votes[machine] = votes.get(machine) or self._reports_silent(judge, member)
+        return majority_value(list(votes.values())) > 0
 
     def _observers_of(self, member: NodeId) -> list[NodeId]:
         node = self._node

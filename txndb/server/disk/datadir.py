@@ -149,9 +149,13 @@ def _make_private(path: Path) -> None:
 def _must_not_be_quarantined(path: Path) -> None:
     note = path / _QUARANTINE
     if note.exists():
+        remedy = "Start a node with an empty directory in its place."
+        if (path / PROCESSES).exists() or path.parent.name == PROCESSES:
+            marker = f"{path / PROCESSES / '1' if (path / PROCESSES).exists() else path}.decommissioned"
+            remedy = f"To start the machine with a new process in its place, create the file {marker}."
         raise StoreError(
             f"the data directory {path} is quarantined: {note.read_text(errors='replace').strip()}",
-            hint=f"Start a node with an empty directory in its place. If this is the only copy, remove {note}.",
+            hint=f"{remedy} If this is the only copy, remove {note}.",
         )
 
 

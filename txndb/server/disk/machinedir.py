@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from txndb.errors import StoreError
-from txndb.server.disk.datadir import PROCESSES, must_not_be_foreign, write_atomically
+from txndb.server.disk.datadir import PROCESSES, write_atomically
 
 _DECOMMISSIONED: Final = ".decommissioned"
 
@@ -51,6 +51,9 @@ class MachineDir:
     def numbers(self, processes: int) -> list[int]:
         """Return the numbers of so many processes. Raises `StoreError` if that would leave data unserved."""
         stored = self.stored()
+        if not stored:
+            hint = "To use this machine again, start it with an empty data directory and --join."
+            raise StoreError(f"all processes of {self.path} are decommissioned", hint=hint)
         if processes < len(stored):
             raise StoreError(
                 f"the data directory {self.path} holds the data of {len(stored)} processes",
@@ -60,12 +63,10 @@ class MachineDir:
         return [*stored, *islice(unused, processes - len(stored))]
 
     def machine_id(self) -> str:
-        """Return the machine's id, which is made at the first call."""
+        """Return the machine's id, which is made at the first call. The caller holds the first process's lock."""
         path = self._processes / "machine"
         if not path.exists():
-            must_not_be_foreign(self.path)
-            for directory in (self.path, self._processes):
-                directory.mkdir(0o700, parents=True, exist_ok=True)
+            self._processes.mkdir(0o700, exist_ok=True)
             write_atomically(path, secrets.token_hex(4).encode() + b"\n")
         found = path.read_bytes().strip()
         if not found.isalnum():
