@@ -55,7 +55,7 @@ def url_of(node: LocalNode, role: str) -> str:
 
 def warm_up_s(clients: int) -> int:
     """Return the time in which clients connect and prepare their statements. It is not measured."""
-    return 1 + clients // 150
+    return 1 + clients // 100
 
 
 def start_clients(

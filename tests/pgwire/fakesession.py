@@ -128,6 +128,9 @@ class FakeSession:
     def prepare_cached(self, sql, param_oids) -> None:
         return None
 
+    def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
+        return work
+
     def enable_streaming(self) -> None:
         pass
 

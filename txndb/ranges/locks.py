@@ -38,6 +38,8 @@ from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import GET_KEYS_MAX, LOCK_WAITERS_MAX
 from txndb.ranges.api import DowngradeLocks, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
+from txndb.ranges.lockqueue import Age as Age
+from txndb.ranges.lockqueue import WaitersByKey
 from txndb.ranges.pointlocks import PointLocks
 from txndb.ranges.spans import HeldSpans
 
@@ -52,7 +54,6 @@ POINTS_MAX = 16_384
 """An entry with more points than this locks whole pages as spans where no other entry has locks. Each point is an
 object, and a million of them stall the node during Python's garbage collection."""
 
-Age = tuple[int, bytes]
 _pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
 
@@ -94,6 +95,7 @@ class LockEntry:
         "token",
         "txn",
         "waited",
+        "waiters",
         "writes",
     )
 
@@ -120,6 +122,8 @@ class LockEntry:
         self.no_wound = False
         self.waited = False
         """Whether one of its requests has been queued."""
+        self.waiters: list[Waiter] = []
+        """Its requests that are queued."""
         self.heir: TxnMeta | None = None
         """The attempt that gets its locks when it ends."""
         self.downgrade_number: int | None = None
@@ -208,6 +212,7 @@ class LockTable:
         """For each mode, the entries that hold spans in it."""
         self.queue: list[Waiter] = []
         """The waiters, oldest first. Callers only read it."""
+        self._by_key: WaitersByKey[Waiter] = WaitersByKey()
         self._counter = 0
 
     # -- entries -------------------------------------------------------------------------------------------
@@ -273,7 +278,7 @@ class LockTable:
         request = Waiter(entry, missing, handle, due_us, grace_us)
         blocked = self._wound_conflicting(request) or self._older_waits(request)
         if blocked:
-            insort(self.queue, request, key=_order_of)
+            self._enqueue(request)
             entry.waited = True
         else:
             self._grant(entry, missing)
@@ -281,6 +286,17 @@ class LockTable:
         if (self.queue and (grace_us or not blocked)) or len(self.wounded) != wounded_before:
             self.pump()
         return not blocked
+
+    def _enqueue(self, waiter: Waiter) -> None:
+        insort(self.queue, waiter, key=_order_of)
+        self._by_key.add(waiter)
+        waiter.entry.waiters.append(waiter)
+
+    def _dequeue(self, waiters: Iterable[Waiter]) -> None:
+        for waiter in waiters:
+            self.queue.remove(waiter)
+            self._by_key.remove(waiter)
+            waiter.entry.waiters.remove(waiter)
 
     def are_unwanted(self, keys: list[bytes], mode: int) -> bool:
         """Whether it is quickly seen that nobody holds these keys in a conflicting mode, or waits for them."""
@@ -291,13 +307,7 @@ class LockTable:
             spans[SHARED] or (points.shared and not points.shared.keys().isdisjoint(keys))
         ):
             return False
-        if self.queue:
-            wanted = set(keys)
-            for waiter in self.queue:
-                for start, end, _ in waiter.items:
-                    if end is not None or start in wanted:
-                        return False
-        return True
+        return not (self.queue and self._by_key.may_want(keys))
 
     def can_take(self, entry: LockEntry, keys: list[bytes]) -> bool:
         """Whether the entry can lock these keys EXCLUSIVE without waiting for another or wounding it."""
@@ -459,8 +469,8 @@ class LockTable:
 
     def _remove(self, entry: LockEntry) -> None:
         del self.entries[entry.attempt]
-        if entry.waited:
-            self.queue = [w for w in self.queue if w.entry is not entry]
+        if entry.waiters:
+            self._dequeue(self.waiters_of(entry))
         self._points.remove(entry, entry.points)
         entry.points = {}
         if entry in self._span_holders[SHARED] or entry in self._span_holders[EXCLUSIVE]:
@@ -506,7 +516,7 @@ class LockTable:
 
     def cancel_wait(self, entry: LockEntry) -> None:
         """Withdraw an entry's waiting requests; its locks stay."""
-        self.queue = [w for w in self.queue if w.entry is not entry]
+        self._dequeue(self.waiters_of(entry))
         self.pump()
 
     def end_overdue(self, now_us: int) -> tuple[list[Waiter], int]:
@@ -514,7 +524,7 @@ class LockTable:
         is removed with its last waiter, except for a no-wound entry, which asks again."""
         over = [w for w in self.queue if w.due_us and w.due_us <= now_us]
         if over:
-            self.queue = [w for w in self.queue if not (w.due_us and w.due_us <= now_us)]
+            self._dequeue(over)
             for waiter in over:
                 entry = waiter.entry
                 if not (entry.points or entry.spans or entry.no_wound or self.waiters_of(entry)):
@@ -558,15 +568,15 @@ class LockTable:
         again = True
         while again:
             again = False
-            for waiter in self.queue:
+            for waiter in self._by_key.not_behind_older(exclusive):
                 key, end, _ = waiter.items[0]
-                holder = exclusive.get(key) if end is None else None
                 if (
-                    holder is not None
-                    and holder is not waiter.entry
-                    and (waiter.grace_us or (holder.age < waiter.order and len(waiter.items) == 1))
+                    waiter.grace_us
+                    and end is None
+                    and key in exclusive
+                    and exclusive[key] is not waiter.entry
                 ):
-                    continue  # the queue of a hot row costs no more than this
+                    continue
                 before = len(self.wounded)
                 blocked = self._wound_conflicting(waiter) or self._older_waits(waiter)
                 if not blocked:
@@ -576,7 +586,7 @@ class LockTable:
                     break
 
     def _take(self, waiter: Waiter) -> None:
-        self.queue.remove(waiter)
+        self._dequeue([waiter])
         self._grant(waiter.entry, waiter.items)
         self.granted.append(waiter)
 
@@ -641,9 +651,7 @@ class LockTable:
 
     def waiters_of(self, entry: LockEntry) -> list[Waiter]:
         """The requests of one entry that wait."""
-        if not entry.waited:
-            return []
-        return [w for w in self.queue if w.entry is entry]
+        return list(entry.waiters)
 
     # -- splits --------------------------------------------------------------------------------------------
 
@@ -655,7 +663,8 @@ class LockTable:
         (the caller has answered the others), so they stay. An entry that became a reader may now be wounded.
         """
         right: list[LockEntry] = []
-        waiters = self.queue
+        waiters = list(self.queue)
+        self._dequeue(waiters)
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
             twin = LockEntry(entry.txn, entry.token)
@@ -679,7 +688,8 @@ class LockTable:
                 self._grant(entry, left_items)
             if has_right and self._outlives_split(twin):
                 right.append(twin)
-        self.queue = waiters
+        for waiter in waiters:
+            self._enqueue(waiter)
         self.pump()
         return right
 
@@ -722,6 +732,9 @@ class LockTable:
             for other_item, other in held[i + 1 :]:
                 if other is not entry and items_conflict(item, other_item):
                     raise InternalError(f"invariant 1: {entry} and {other} conflict")
+        of_entries = [waiter for entry in self.entries.values() for waiter in entry.waiters]
+        if not set(self.queue) == set(self._by_key) == set(of_entries):
+            raise InternalError("the indexes of the queue differ from it")
         for waiter in self.queue:
             if self.entries.get(waiter.entry.attempt) is not waiter.entry:
                 raise InternalError("invariant 2: a waiter without an entry")

@@ -662,6 +662,10 @@ class PgConnection:
         self.stream.complete(rest.tag)
 
     async def _send_many(self, rows: Any, shape: Shape) -> None:
+        assert self._session is not None
+        await self._session.charge_for(self._send_chunks(rows, shape))
+
+    async def _send_chunks(self, rows: Any, shape: Shape) -> None:
         size = 0
         step = min(ROWS_PER_CHUNK, 1 + CHUNK_BYTES * len(rows) // max(1, rows_bytes(rows)))
         for start in range(0, len(rows), step):

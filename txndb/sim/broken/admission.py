@@ -17,8 +17,11 @@ _run = Scheduler.run
 
 async def _run_in_slot(self: Scheduler, job: Job, work: Awaitable[Any], *, waits: bool) -> Any:
     """Q2: a job keeps its node's only slot until it ends, even while it waits for a lock."""
-    async with vars(self).setdefault("slot", asyncio.Lock()):
-        return await _run(self, job, work, waits=waits)
+    try:
+        async with vars(self).setdefault("slot", asyncio.Lock()):
+            return await _run(self, job, work, waits=waits)
+    finally:
+        getattr(work, "close", lambda: None)()
 
 
 async def _refuse_afterwards(self: Guard, work: Awaitable[Any], since_s: float = 0.0, **options: Any) -> Any:

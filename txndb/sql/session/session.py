@@ -162,6 +162,10 @@ class Session:
         """Let the rows of a `Result` be `ArrowRows`, if columnar copies have computed all of it."""
         self.runner.takes_arrow = True
 
+    def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
+        """Run the caller's work on a result, such as encoding it, in the turns of the session's tenant."""
+        return self.services.scheduler.run(self.context.job, work, waits=False)
+
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
         self._submitter.forget()
