@@ -13,12 +13,13 @@ Invariants:
 2. A job holds nothing between its steps, so one that waits for a lock or a client keeps no other out (rule Q2).
 3. Of the tenants that wait and are within their limits, the one with the least virtual time is next (rule Q5).
 
-It does not interrupt a step, and knows nothing of memory, disks or other nodes.
+It does not interrupt a step, and knows nothing of memory or disks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Generator
 from contextvars import Context, ContextVar
@@ -46,6 +47,8 @@ BURST_US: Final = 100_000
 """A tenant with a limit may save up its allowance for this long."""
 LOCK_HOLDERS_FACTOR: Final = 8
 """Lock holders get this many times the time of their tenant's other jobs, which therefore do not starve."""
+CONGESTED_JOBS: Final = 8
+"""A leaseholder at which so many scans of a tenant wait tells the gateway of each further one that it is queued."""
 WEIGHT: Final = 100
 TENANTS_KEPT: Final = 100
 
@@ -78,6 +81,36 @@ class Tenant:
         self.others: deque[Job] = deque()
         self.lead_us = 0
         """How far the lock holders are ahead of the others that wait."""
+        self.remote_scans = 0
+        """Its snapshot scans that other nodes have not answered yet."""
+        self.scan_window = math.inf
+        """Until `congested_until_us`, only lock holders run while so many scans are unanswered."""
+        self.congested_until_us = 0
+
+    @property
+    def has_long_queue(self) -> bool:
+        return len(self.lock_holders) >= CONGESTED_JOBS
+
+    def is_congested(self) -> bool:
+        return self.remote_scans >= self.scan_window and self.scheduler.now_us() < self.congested_until_us
+
+    def on_scan_queued(self) -> None:
+        """Narrow the window, because a leaseholder has a long queue. Statements had better wait here: they can be
+        refused, and their snapshots are still to be taken. A scan at an old snapshot misses the page cache."""
+        self.scan_window = max(min(self.scan_window, self.remote_scans) - 1, 1)
+        self.congested_until_us = self.scheduler.now_us() + RECENT_US
+
+    def on_scan_ended(self) -> None:
+        self.remote_scans -= 1
+        self.scan_window += 0.25
+        if self.others:
+            self.scheduler.wake()
+
+    def ready_us(self) -> int:
+        """Return the time before which none of its waiting jobs may start."""
+        allowed_us = self.allowed_us if self.share.limit_percent else 0
+        is_held = not self.lock_holders and self.is_congested()
+        return max(allowed_us, self.congested_until_us) if is_held else allowed_us
 
 
 TENANT: Final[ContextVar[Tenant | None]] = ContextVar("TENANT", default=None)
@@ -161,7 +194,7 @@ class Scheduler:
 
     def may_run(self, tenant: Tenant) -> bool:
         """Whether a job may take a step without waiting. A tenant that is behind the others may exceed the slice."""
-        if tenant.lock_holders or tenant.others:
+        if tenant.lock_holders or tenant.others or (tenant.remote_scans and tenant.is_congested()):
             return False
         if tenant.share.limit_percent and tenant.allowed_us > self.now_us():
             return False
@@ -209,8 +242,7 @@ class Scheduler:
         job.start, job.since_us = start, self.now_us()
         job.queue.append(job)
         self._waiting[tenant] = None
-        if not self._is_turn_due:
-            self._schedule_turn()
+        self.wake()
 
     @coroutine
     def _wait(self, job: Job) -> Generator[Any, None, None]:
@@ -299,7 +331,7 @@ class Scheduler:
         for tenant in list(self._waiting):
             if not (tenant.lock_holders or tenant.others):
                 del self._waiting[tenant]
-            elif not tenant.share.limit_percent or tenant.allowed_us <= now_us:
+            elif tenant.ready_us() <= now_us:
                 ready.append(tenant)
         return min(ready, key=_VIRTUAL_TIME, default=None)
 
@@ -320,15 +352,16 @@ class Scheduler:
         tenant.lead_us = max(lead_us, 0) if others else 0
 
     def _wait_for_allowance(self) -> None:
-        """Set the timer for the first of the waiting tenants, which are all at their limits."""
+        """Set the timer for the first of the waiting tenants, which are all at their limits or congested."""
         if self._timer is not None:
             self._timer.cancel()
-        left_us = min(tenant.allowed_us for tenant in self._waiting) - self.now_us()
+        left_us = min(tenant.ready_us() for tenant in self._waiting) - self.now_us()
         # A limit may be lifted meanwhile, and uvloop's timers count milliseconds.
         delay_us = min(max(left_us, 1000), RECENT_US)
-        self._timer = asyncio.get_running_loop().call_later(delay_us / 1e6, self._on_timer)
+        self._timer = asyncio.get_running_loop().call_later(delay_us / 1e6, self.wake)
 
-    def _on_timer(self) -> None:
+    def wake(self) -> None:
+        """Look at the queues again."""
         if not self._is_turn_due:
             self._schedule_turn()
 

@@ -117,6 +117,17 @@ def test_a_quiet_tenant_does_not_wait_behind_a_greedy_one(tenants, gateway):
     assert tenants.seconds_for(bob, SCAN) < 0.02
 
 
+def test_statements_wait_at_their_gateway_while_the_leaseholder_is_congested(tenants):
+    tenants.admin("ALTER ROLE bob SET txndb.cpu_weight = 1000")
+    clients = tenants.flood("bob", 5, SCAN) + tenants.flood("ann", 60, SCAN, node=2)
+    tenants.world.wait(1.5)
+    assert tenants.rates(0.3)["ann"] > 20
+    assert tenants.scheduler.waiting_count < 25 and tenants.world.node(2).scheduler.waiting_count > 35
+    tenants.is_stopping = True
+    for task in clients:
+        tenants.world.finish(task, bound_s=1)
+
+
 def test_a_limit_holds_on_an_idle_node_and_reaches_open_sessions(tenants):
     tenants.flood("ann", 5, READ)
     unlimited = tenants.rates(0.3)["ann"]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import gc
+
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.errors import TxndbError
+from txndb.sql.session.batching.member import Member
 
 GATEWAY = 2
 ADD = "UPDATE t SET v = v + 1 WHERE k = {} RETURNING v"
@@ -203,3 +206,18 @@ def test_k3_members_that_leave_batches_of_the_same_age_get_different_ages(crowd)
     cancel(3)
     cancel(4)
     assert len({member.age for member in members} - {None}) == 5
+
+
+def test_batches_leave_nothing_for_the_cycle_collector(crowd):
+    def count_members():
+        return sum(type(one) is Member for one in gc.get_objects())
+
+    gc.collect()
+    gc.disable()
+    try:
+        before = count_members()
+        crowd.together(*[ADD.format(1)] * 4, *[READ.format(1)] * 4, batches=2)
+        crowd.world.wait(0.1)
+        assert count_members() <= before
+    finally:
+        gc.enable()

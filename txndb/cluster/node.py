@@ -446,9 +446,8 @@ class Node:
         """Ask another node's replica; refused at once when it is known to be unreachable."""
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
-        tenant = TENANT.get()
-        share = tenant.share if tenant is not None and self.version_in_use >= Since.TENANTS else None
-        answer = self.calls.call(node, range_id, request, share)
+        tenant = TENANT.get() if self.version_in_use >= Since.TENANTS else None
+        answer = self.calls.call(node, range_id, request, tenant)
         recorder = self.store.recorder
         if recorder is None:
             return answer
@@ -578,9 +577,10 @@ class Node:
         scheduler, kind = self.scheduler, type(item.request)
         tenant = scheduler.tenant(item.share)
         if kind in (api.Scan, api.SnapshotScan) and not scheduler.may_run(tenant):
-            scheduler.enqueue(
-                Job(tenant, lambda: kind is api.Scan), lambda: self._serve_request(sender, item)
-            )
+            if tenant.has_long_queue:
+                self.send(sender, KvResponse(item.number, api.Waiting()))
+            job = Job(tenant, lambda: True)  # Its statement has begun, so it goes before new ones.
+            scheduler.enqueue(job, lambda: self._serve_request(sender, item))
         else:
             began_us = scheduler.now_us()
             self._serve_request(sender, item)

@@ -36,9 +36,7 @@ def _start_checked(self: Scheduler, tenant: Tenant) -> None:
     passed = [
         one
         for one in self._waiting
-        if (one.others or one.lock_holders)
-        and not one.share.limit_percent
-        and one.virtual_time < tenant.virtual_time
+        if (one.others or one.lock_holders) and not one.ready_us() and one.virtual_time < tenant.virtual_time
     ]
     assert not passed, "admission: a tenant is passed over for one that has had more time"
     _start_next_job(self, tenant)
@@ -82,6 +80,7 @@ def overloaded(seed: int) -> tuple[Variant, ...]:
 
     return (
         *slow_processor(step_us),
+        Variant(scheduler, "CONGESTED_JOBS", 0),
         Variant(startup, "assign_tenant", assign_tenant),
         Variant(backend_status, "assign_tenant", assign_tenant),
         Variant(Guard, "run", run_checked),

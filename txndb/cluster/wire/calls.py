@@ -17,7 +17,7 @@ from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId
 from txndb.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
 from txndb.ranges import api
-from txndb.scheduler import Share
+from txndb.scheduler import Tenant
 
 RESEND_US = 700_000
 GIVE_UP_US = 2_000_000
@@ -29,7 +29,7 @@ FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
 class PendingCall:
     """One request that waits for its answer."""
 
-    __slots__ = ("future", "heard_us", "item", "node", "sendings", "sent_us")
+    __slots__ = ("future", "heard_us", "item", "node", "scanning", "sendings", "sent_us")
 
     def __init__(
         self, node: NodeId, item: KvRequest, future: asyncio.Future[api.Response], now_us: int
@@ -40,6 +40,8 @@ class PendingCall:
         self.sent_us = now_us
         self.heard_us = now_us
         self.sendings = 1
+        self.scanning: Tenant | None = None
+        """The tenant of a snapshot scan."""
 
 
 class Calls:
@@ -100,19 +102,24 @@ class Calls:
     # -- our calls -----------------------------------------------------------------------------------------
 
     async def call(
-        self, node: NodeId, range_id: RangeId, request: api.Request, share: Share | None
+        self, node: NodeId, range_id: RangeId, request: api.Request, tenant: Tenant | None
     ) -> tuple[api.Response, bool]:
         """Ask a node; (answer, whether it was sent more than once). Raises `UnavailableError`."""
         self._number += 1
         number = self._number
-        item = KvRequest(number, range_id, request, share)
+        item = KvRequest(number, range_id, request, None if tenant is None else tenant.share)
         call = PendingCall(node, item, self._loop.create_future(), self._time.monotonic_us())
         self._pending[number] = call
+        if tenant is not None and type(request) is api.SnapshotScan:
+            call.scanning = tenant
+            tenant.remote_scans += 1
         self.send(node, item)
         try:
             return await call.future, call.sendings > 1
         finally:
             self._pending.pop(number, None)
+            if call.scanning is not None:
+                call.scanning.on_scan_ended()
 
     def on_response(self, item: KvResponse) -> None:
         """Complete the call that a response belongs to."""
@@ -121,6 +128,8 @@ class Calls:
             return
         if isinstance(item.response, api.Waiting):
             call.heard_us = self._time.monotonic_us()
+            if call.scanning is not None and call.sendings == 1:  # no duplicate has caused this
+                call.scanning.on_scan_queued()
         elif not call.future.done():
             call.future.set_result(item.response)
 
