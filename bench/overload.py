@@ -20,7 +20,7 @@ from transactions import PGBENCH, Workload, execute, finish, load, settle, start
 
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
-CLIENTS = (6, 18, 63, 200, 600)
+CLIENTS = (18, 63, 600)
 GREEDY_CLIENTS = 200
 QUIET_PER_SECOND = 100
 PEAK_SHARE_MIN = 0.9
@@ -151,7 +151,7 @@ def report(nodes: list[LocalNode], options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1)
-    parser.add_argument("--seconds", type=int, default=4, help="of each run; latencies take twice as long")
+    parser.add_argument("--seconds", type=int, default=3, help="of each run; latencies take twice as long")
     parser.add_argument("--rounds", type=int, default=3, help="a throughput is the median of so many runs")
     parser.add_argument("--clients", type=int, nargs="+", default=CLIENTS)
     parser.add_argument("--workloads", nargs="*", choices=list(WORKLOADS), default=list(WORKLOADS))
