@@ -9,6 +9,7 @@ import pytest
 from tests.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import bucket_of, encode_int, encode_str
 from txndb.sql.executor.operators import bucket_merge
+from txndb.sql.executor.operators.scan import SpanScan
 from txndb.sql.system import system_schemas
 
 SCHEMA = """
@@ -155,3 +156,15 @@ def test_refusals(statement, code):
         assert (await error_of(session, statement)).code == code
 
     run_async(refuse())
+
+
+def test_a_lookup_join_sends_the_spans_of_all_buckets_together(monkeypatch):
+    async def join():
+        session = await prepared("""
+            CREATE TABLE t (a int, b int, PRIMARY KEY (a, b) USING HASH); INSERT INTO t VALUES (7, 1), (599, 2);
+            SET enable_hashjoin = off; SET enable_mergejoin = off; SET enable_seqscan = off""")
+        monkeypatch.delattr(SpanScan, "read")  # the scan for a single outer row
+        query = "SELECT sum(b) FROM generate_series(1, 600) g LEFT JOIN t ON a = g"
+        assert await rows(session, query) == [(3,)]
+
+    run_async(join())

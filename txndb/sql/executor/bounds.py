@@ -48,9 +48,9 @@ class BoundsCode:
         self.values: Callable[[Any, Sequence[Any], Any], Row] = row_tuple(gen, bounds.exprs())
         self._count = len(bounds.prefix)
         self._has_range = bool(bounds.low or bounds.high)
-        self._fan_out = len(index.prefixes) if index.index.spans_buckets(self._count) else 1
+        self.fan_out = len(index.prefixes) if index.index.spans_buckets(self._count) else 1
         """The number of spans for each combination of values."""
-        self.is_single = self._fan_out == 1 and all(part.kind == "equal" for part in bounds.prefix)
+        self.is_single = self.fan_out == 1 and all(part.kind == "equal" for part in bounds.prefix)
         """Whether there is at most one key or span."""
         self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == "skip"
         if self.is_single:
@@ -82,7 +82,7 @@ class BoundsCode:
             leading = values[: self._count]
             return [] if None in leading else self._spans([self.encode(leading)], suffixes)
         choices = self._choices(values)
-        if prod(map(len, choices)) * self._fan_out > LISTED_MAX:
+        if prod(map(len, choices)) * self.fan_out > LISTED_MAX:
             return None
         return self._spans(list(self._prefixes(choices, False)), suffixes)
 
@@ -102,7 +102,7 @@ class BoundsCode:
             return
         async for first in self._first_elements(x, choices[0] if choices else [], reverse):
             prefixes = self._prefixes([first, *choices[1:]] if choices else [], reverse)
-            while some := list(islice(prefixes, self._fan_out * max(1, at_once // self._fan_out))):
+            while some := list(islice(prefixes, self.fan_out * max(1, at_once // self.fan_out))):
                 if spans := self._spans(some, suffixes, reverse):
                     yield spans
                 await x.yield_to_loop(len(some))
@@ -150,7 +150,7 @@ class BoundsCode:
         if self.index.sharding is None:
             return map(b"".join, product(prefixes, *ordered))
         joined = map(b"".join, product(*ordered))
-        if self._fan_out > 1:
+        if self.fan_out > 1:
             return (prefix + one for one in joined for prefix in prefixes)
         return (prefixes[bucket_of(one, len(prefixes))] + one for one in joined)
 

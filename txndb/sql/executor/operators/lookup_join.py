@@ -73,7 +73,12 @@ class LookupJoin(Operator):
                     yield joined
 
     def _keys_at_once(self) -> int:
-        return (self.inner.table or self.inner.entries).keys_at_once if self.inner.point else GET_KEYS_MAX
+        inner = self.inner
+        return (
+            (inner.table or inner.entries).keys_at_once
+            if inner.point
+            else GET_KEYS_MAX // inner.bounds.fan_out
+        )
 
     async def _joined(
         self, x: ExecContext, reading: ExecContext, rows: Rows, found: Found, wanted: int | None
