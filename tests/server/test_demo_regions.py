@@ -19,7 +19,7 @@ def test_no_commit_is_quicker_than_a_round_trip_and_follower_reads_are() -> None
     assert result["ok"] and result["killed_node"] == 1
     assert [one["round_trip_ms"] for one in result["regions"]] == [60, 60, 80, 130, 130, 60, 60, 80]
     for one in result["regions"]:
-        assert one["commit_ms"] >= one["round_trip_ms"] and one["follower_read_ms"] < one["read_ms"], one
+        assert one["commit_ms"] >= one["round_trip_ms"] and one["follower_read_ms"] < one["commit_ms"], one
 
 
 @pytest.mark.parametrize("other", ["--grow", "--analytics", "--nodes=5", "--no-kill"])

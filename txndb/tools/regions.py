@@ -126,16 +126,17 @@ class RegionsScenario:
         self._phases.append(phase)
         try:
             async with asyncio.timeout(STEP_S + self._phase_s):
-                await asyncio.gather(*(self._probe(cluster.nodes[at], at, phase) for at in phase.up))
+                await asyncio.gather(*(self._probe(cluster.nodes, at, phase) for at in phase.up))
         except TimeoutError:
             raise UnavailableError(f"a region does not serve after {STEP_S:g} s: {phase.name}") from None
 
-    async def _probe(self, node: LocalNode, at: int, phase: _Phase) -> None:
-        """Time the probes from one region, once it leads its table."""
-        own, other = REGIONS[at], REGIONS[(at + 1) % len(REGIONS)]
-        probes, samples = [sql.format(own=own, other=other) for sql in _PROBES], phase.samples[at]
-        async with await connect(node) as conn:
-            while not await _is_settled(conn, own, node, probes):  # noqa: ASYNC110 - it asks the cluster
+    async def _probe(self, nodes: list[LocalNode], at: int, phase: _Phase) -> None:
+        """Time the probes from one region, once the leases are where they are preferred."""
+        after = phase.up[(phase.up.index(at) + 1) % len(phase.up)]
+        probes = [sql.format(own=REGIONS[at], other=REGIONS[after]) for sql in _PROBES]
+        leaders, samples = {REGIONS[one]: nodes[one].info.node for one in (at, after)}, phase.samples[at]
+        async with await connect(nodes[at]) as conn:
+            while not await _is_settled(conn, leaders, probes):  # noqa: ASYNC110 - it asks the cluster
                 await asyncio.sleep(POLL_S)
             end_s = time.monotonic() + self._phase_s
             while time.monotonic() < end_s or len(samples) < SAMPLES_MIN:
@@ -160,15 +161,17 @@ class RegionsScenario:
         return Group(Text("\n".join(self._steps)), "", table, "", Text(tally))
 
 
-async def _is_settled(conn: Connection, table: str, node: LocalNode, probes: list[str]) -> bool:
-    """Whether a node leads its region's table, and the probes work: a follower read needs a table of some age."""
+async def _is_settled(conn: Connection, leaders: dict[str, int], probes: list[str]) -> bool:
+    """Whether these nodes lead these tables, and the probes work: a follower read needs a table of some age."""
     with suppress(Error):
-        cursor = await conn.execute(f"SHOW RANGES FROM TABLE {table}")
-        column = [one[0] for one in cursor.description or ()].index("leaseholder")
-        if {row[column] for row in await cursor.fetchall()} == {node.info.node}:
-            for sql in probes:
-                await conn.execute(sql)
-            return True
+        for table, node in leaders.items():
+            cursor = await conn.execute(f"SHOW RANGES FROM TABLE {table}")
+            column = [one[0] for one in cursor.description or ()].index("leaseholder")
+            if {row[column] for row in await cursor.fetchall()} != {node}:
+                return False
+        for sql in probes:
+            await conn.execute(sql)
+        return True
     return False
 
 
