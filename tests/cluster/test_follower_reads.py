@@ -6,6 +6,7 @@ from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.errors import UnavailableError
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
+from txndb.sql.session.planning.planner import Planner
 
 NEW = "SELECT count(*) FROM t AS OF SYSTEM TIME {} WHERE v = 'new'"
 FOLLOWER, BOUNDED = NEW.format("follower_read_timestamp()"), NEW.format("with_max_staleness('10s')")
@@ -95,3 +96,12 @@ def test_a_clock_that_is_not_trusted_chooses_no_time_relative_to_now(time):
     clock.jump(-2_000_000)
     with pytest.raises(UnavailableError, match="clock"):
         world.execute(reader, NEW.format(time))
+
+
+def test_the_past_shares_the_plans_of_the_present_while_the_catalog_is_the_same(monkeypatch):
+    world = PlaceWorld()
+    world.wait(5)
+    reader = world.connect(2)
+    world.execute(reader, "BEGIN AS OF SYSTEM TIME '-1s'", "TABLE t", "COMMIT", FOLLOWER)
+    monkeypatch.delattr(Planner, "_plan")
+    assert world.execute(reader, FOLLOWER) == [(0,)]

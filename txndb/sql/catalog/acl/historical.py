@@ -38,6 +38,8 @@ _DEFINING: Final = ("owner_id", "options", "security", "settings")
 
 
 def with_privileges_of(today: Catalog, past: Catalog) -> Catalog:
+    if today.version == past.version:
+        return today.tracking(None)  # Cached plans are valid only for the very same descriptors.
     kept: Any = past.derived.get("current privileges")
     if kept is None or kept[0] != today.version:
         closed = _closed(past, today)
