@@ -61,6 +61,8 @@ class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
     weight: Annotated[int, msgspec.Meta(ge=1)] = WEIGHT
     limit_percent: Annotated[int, msgspec.Meta(ge=0)] = 0
     """The most that it may use of the loop's time, or 0 for no limit."""
+    catalog_version: int = 0
+    """The version in which these settings were read. A share from an earlier one does not replace this one."""
 
 
 BACKGROUND: Final = Share(0, 0, WEIGHT // 10)
@@ -183,7 +185,8 @@ class Scheduler:
         found = self._tenants.get(key)
         if found is None:
             found = self._tenants[key] = Tenant(self, share)
-        found.share = share
+        if share.catalog_version >= found.share.catalog_version:
+            found.share = share
         return found
 
     def forget_tenants(self, in_use: Callable[[], Collection[Tenant]]) -> None:

@@ -271,3 +271,27 @@ def test_shares_need_cluster_version_9():
     world = LeaseWorld(binary_version=8)
     with pytest.raises(TxndbError, match="all members of the cluster"):
         world.at(1, "CREATE ROLE ann", "ALTER ROLE ann SET txndb.cpu_weight = 5")
+
+
+def test_a_peer_with_an_older_catalog_does_not_restore_an_old_limit(tenants):
+    (session,) = tenants.sessions("ann")
+    old = session.tenant.share
+    tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10")
+    tenants.world.wait(1.1)
+    assert tenants.scheduler.tenant(old).share.limit_percent == 10
+
+
+def test_commits_of_the_extended_protocol_do_not_wait(tenants):
+    tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1")
+    (session,) = tenants.sessions("ann")
+
+    async def write_and_sync():
+        session.transactions.open_implicit()
+        await session.execute(ADD.format(1))
+        session.tenant.allowed_us = tenants.scheduler.now_us() + 5_000_000
+        began_s = tenants.world.loop.time()
+        await session.prepare("", "COMMIT")
+        await session.sync()
+        return tenants.world.loop.time() - began_s
+
+    assert tenants.world.finish(tenants.start(write_and_sync())) < 1

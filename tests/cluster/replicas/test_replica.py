@@ -19,6 +19,7 @@ from txndb.raft.types import AppendResponse, Heartbeat
 from txndb.ranges import api, keys
 from txndb.ranges.descriptor import make_replica_id
 from txndb.ranges.replica import Replica
+from txndb.scheduler import Scheduler
 
 ALWAYS = Timestamp((1 << 63) - 1)
 NOW = Timestamp(0)
@@ -264,6 +265,7 @@ class Member:
     """What background work needs of its node."""
 
     def __init__(self, world: StoreWorld) -> None:
+        self.scheduler = Scheduler(lambda: world.loop.now_us)
         self.store = world.store
         self.engine = world.engine
         self.node = NodeId(2)

@@ -85,16 +85,23 @@ class Guard:
             self._batched_timer = None
 
     async def run(
-        self, work: Awaitable[T], since_s: float = 0.0, *, goes_on: bool = False, new: Source | None = None
+        self,
+        work: Awaitable[T],
+        since_s: float = 0.0,
+        *,
+        goes_on: bool = False,
+        new: Source | None = None,
+        ends: bool = False,
     ) -> T:
         """Run a statement in its tenant's turn, so that `cancel` and the timeouts can end it. When a statement
         continues, `since_s` is its start in loop time. `goes_on` means that it is not the first statement of its query
-        string. `new` is the statement that `work` begins, which may be refused."""
+        string. `new` is the statement that `work` begins, which may be refused. `ends` means that `work` serves
+        the end of a transaction, which never waits."""
         late, self._late = self._late, None
         if not (since_s or goes_on):
             late, self.began_us = None, self._wall_us()
         late = self._end or late
-        must_wait = not self._scheduler.may_run(self._job.tenant)
+        must_wait = not (self._scheduler.may_run(self._job.tenant) or ends)
         if must_wait and new is not None and late is None:
             must_wait = not self._is_one_of(new, TRANSACTION_CONTROL)
             late = self._refusal(new)

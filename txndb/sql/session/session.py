@@ -359,7 +359,7 @@ class Session:
                 async for result in self._script(sql, statements, since_s):
                     yield result
             else:
-                await self.guard.run(transactions.commit_implicit())
+                await self.guard.run(transactions.commit_implicit(), ends=True)
         except TxndbError as error:
             await transactions.fail(error)
             raise
@@ -412,7 +412,8 @@ class Session:
     async def prepare(self, name: str, sql: str, param_oids: Sequence[int] = ()) -> PreparedStatement:
         """Parse and plan a statement under a name ("" is replaced each time)."""
         try:
-            made = await self.guard.run(self._prepare(name, sql, param_oids))
+            ends = len(sql) < 12 and sql.rstrip("; ").upper() in ("COMMIT", "END", "ROLLBACK")
+            made = await self.guard.run(self._prepare(name, sql, param_oids), ends=ends)
         except TxndbError as error:
             raise await self.transactions.failed(error) from None
         self.prepared.by_message[name] = made
@@ -592,7 +593,7 @@ class Session:
         transactions = self.transactions
         try:
             if transactions.current is not None and not transactions.in_block:
-                await self.guard.run(transactions.commit_implicit())
+                await self.guard.run(transactions.commit_implicit(), ends=True)
         finally:
             if not transactions.in_block:
                 self.queries.end()

@@ -39,6 +39,7 @@ def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
         database.id if of_database or of_both else 0,
         int(settings.get("txndb.cpu_weight")),
         int(settings.get("txndb.cpu_limit")),
+        catalog.version,
     )
     tenant = context.job.tenant = context.services.scheduler.tenant(share)
     tenant.queue_length_max = int(settings.get("txndb.max_queue_length"))
