@@ -164,6 +164,8 @@ class Scheduler:
         self.background = Tenant(self, BACKGROUND)
         self.is_shared = False
         """Whether several tenants are active, not counting background work."""
+        self.let_threads_run: Callable[[], None] = lambda: None
+        """Called after each full turn of a shared node, so that no tenant's disk write waits for Python's lock."""
         self._tenants = {(0, 0): self.background}
         self._waiting: dict[Tenant, None] = {}
         """The tenants that may have waiting jobs."""
@@ -315,6 +317,8 @@ class Scheduler:
         while (tenant := self._next_tenant(now_us)) is not None:
             if not self._has_time():
                 self._overloaded_until_us = now_us + RECENT_US
+                if self.is_shared:
+                    self.let_threads_run()
                 break
             self._start_next_job(tenant)
         else:  # there is time for all, so no tenant stays in debt

@@ -275,7 +275,7 @@ def test_shares_need_cluster_version_9():
 
 def test_a_peer_with_an_older_catalog_does_not_restore_an_old_limit(tenants):
     (session,) = tenants.sessions("ann")
-    old = session.tenant.share
+    old = session.context.job.tenant.share
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10")
     tenants.world.wait(1.1)
     assert tenants.scheduler.tenant(old).share.limit_percent == 10
@@ -288,7 +288,7 @@ def test_commits_of_the_extended_protocol_do_not_wait(tenants):
     async def write_and_sync():
         session.transactions.open_implicit()
         await session.execute(ADD.format(1))
-        session.tenant.allowed_us = tenants.scheduler.now_us() + 5_000_000
+        session.context.job.tenant.allowed_us = tenants.scheduler.now_us() + 5_000_000
         began_s = tenants.world.loop.time()
         await session.prepare("", "COMMIT")
         await session.sync()

@@ -26,6 +26,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from importlib import metadata
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -54,6 +55,9 @@ EXIT_OK: Final = 0
 EXIT_CANNOT_START: Final = 1
 EXIT_INTERRUPTED: Final = 130
 SWITCH_INTERVAL_S: Final = 0.0005
+THREADS_PAUSE_S: Final = 0.00001
+"""A loop that releases the GIL only for socket calls takes it back before a waiting thread has woken. That also
+restarts the thread's switch interval, so it can wait for many turns. Any real sleep lets it in."""
 DECOMMISSION_GRACE_S: Final = 1.0
 
 
@@ -237,7 +241,9 @@ class NodeProcess:
             settings=dict(config.settings),
             binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
-        return await Node.open(environment, options)
+        node = await Node.open(environment, options)
+        node.scheduler.let_threads_run = partial(time.sleep, THREADS_PAUSE_S)
+        return node
 
     async def _start_sql(
         self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
