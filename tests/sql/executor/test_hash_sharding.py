@@ -158,6 +158,22 @@ def test_refusals(statement, code):
     run_async(refuse())
 
 
+@pytest.mark.parametrize(("direction", "step"), [("ASC", 0), ("DESC", 2)])
+def test_a_subquery_takes_the_first_of_a_list_of_keys_in_index_order(direction, step):
+    async def read():
+        session = await prepared("""
+            CREATE TABLE t (a int PRIMARY KEY USING HASH); INSERT INTO t SELECT generate_series(1, 40);
+            SET enable_sort = off; SET enable_seqscan = off""")
+        first = f"(SELECT a FROM t WHERE a IN (g, g + 1, g + 2) ORDER BY a {direction} LIMIT 1)"
+        for query in (
+            f"SELECT {first} FROM generate_series(1, 30) g",
+            f"SELECT a FROM generate_series(1, 30) g, LATERAL {first} f",
+        ):
+            assert await rows(session, query) == [(g + step,) for g in range(1, 31)]
+
+    run_async(read())
+
+
 def test_a_lookup_join_sends_the_spans_of_all_buckets_together(monkeypatch):
     async def join():
         session = await prepared("""

@@ -88,7 +88,7 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
     if (
         scan.lock
         or scan.wait_policy
-        or scan.merges_buckets
+        or scan.orders_buckets
         or any(part.kind == "skip" for part in scan.bounds.prefix)
     ):
         return None

@@ -176,12 +176,17 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """Another index may be better if lifted literals are constants."""
 
     @property
-    def merges_buckets(self) -> bool:
-        """Whether the scan has to merge several buckets of a hash-sharded index."""
-        if not (self.index.buckets and self.for_order) or self.point:
+    def orders_buckets(self) -> bool:
+        """Whether the plan relies on an order across the buckets of a hash-sharded index, which their keys lack."""
+        if not (self.index.buckets and self.for_order):
             return False
         prefix = self.bounds.prefix
         return self.index.spans_buckets(len(prefix)) or any(part.kind != "equal" for part in prefix)
+
+    @property
+    def merges_buckets(self) -> bool:
+        """Whether the scan has to merge several buckets. A point read instead asks for its keys in index order."""
+        return self.orders_buckets and not self.point
 
 
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
