@@ -1,0 +1,26 @@
+"""The background renewal of a sequence's lease never keeps a block alive beyond a setval()."""
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+
+
+@pytest.mark.parametrize("pause_s", [0.0, 0.4, 0.8])
+def test_a_node_that_misses_the_recall_stops_using_its_block(pause_s, monkeypatch):
+    async def unanswered(node, question):
+        return None
+
+    world = LeaseWorld()
+    world.at(1, "CREATE SEQUENCE s")
+    drawing = world.connect(2)
+    monkeypatch.setattr(world.node(1).sql.services.sequences.peers, "ask", unanswered)
+    for _ in range(8):
+        world.execute(drawing, "SELECT nextval('s')")
+        world.wait(0.3)
+    world.wait(pause_s)
+    setting = world.start(world.connect_later(1, "SELECT setval('s', 1000)"))
+    world.wait(0.1)
+    world.execute(drawing, "SELECT nextval('s')")  # a used block is due for renewal
+    world.finish(setting)
+    world.wait(0.05)
+    assert world.execute(drawing, "SELECT nextval('s')")[0][0] > 1000
