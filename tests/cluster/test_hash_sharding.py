@@ -2,6 +2,7 @@
 
 import pytest
 
+import txndb
 from tests.cluster.leaseworld import LeaseWorld
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.sqlnode import SqlNode
@@ -60,6 +61,13 @@ def test_an_ordered_scan_locks_its_gaps_and_only_the_rows_that_it_returns(level)
         with pytest.raises(TxndbError) as caught:
             world.execute(other, blocked)
         assert caught.value.code == "55P03"
+
+
+def test_the_splits_of_a_new_index_leave_no_locks_behind():
+    with txndb.connect(autocommit=True) as connection:
+        for statement in (CREATE, FILL, "CREATE INDEX ON s (v) USING HASH"):
+            connection.execute(statement)
+        assert len(connection.execute("SELECT FROM s FOR UPDATE SKIP LOCKED").fetchall()) == 60
 
 
 def test_a_conflict_names_the_key():

@@ -289,6 +289,9 @@ class FakeTxn:
             else:
                 del self.writes[key]
 
+    async def released(self, timeout_s: float) -> None:
+        pass
+
     def commit_within(self, validity: Validity) -> None:
         self.not_after = validity.not_after
 

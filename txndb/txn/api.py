@@ -239,6 +239,9 @@ class Txn(ReadView, Protocol):
     async def rollback(self) -> None:
         """Drop the attempt and its locks. Never raises for a lost connection; idempotent."""
 
+    async def released(self, timeout_s: float) -> None:
+        """After the attempt has ended, wait at most this long until its locks are released in the background."""
+
 
 class KV(Protocol):
     """A node's interface to the key space."""

@@ -1095,6 +1095,11 @@ class Transaction(Reads, Upgrading):
             return
         self.finishing = self._gateway.spawn(self._release_all(), "release")
 
+    async def released(self, timeout_s: float) -> None:
+        """Wait for the background task that releases the locks, if there is one."""
+        if self.finishing is not None:
+            await asyncio.wait([self.finishing], timeout=timeout_s)
+
     async def _release_all(self) -> None:
         try:
             await self.release()

@@ -458,8 +458,12 @@ class Block:
         """Give the buckets of new indexes their ranges. A split before the commit could restart this transaction, and
         would outlast a rollback. The leader of range 1 makes up for splits that fail here."""
         assert self.base is not None and self.catalog is not None
+        keys = new_bucket_starts(self.base, self.catalog)
+        if keys and self.txn is not None:
+            # The release of locks can miss one half of a split, where they then stay for seconds (rule K5).
+            await self.txn.released(timeout_s=2.0)
         with suppress(TxndbError):
-            for key in new_bucket_starts(self.base, self.catalog):
+            for key in keys:
                 await self.services.admin.split(key)
 
     def apply_notifies(self) -> None:
