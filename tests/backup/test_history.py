@@ -35,7 +35,7 @@ def test_pages_of_any_size_give_each_version_once():
 
 def test_every_number_in_a_descriptor_is_known_to_be_an_id_or_not():
     """A new field that holds ids must be named so: RESTORE gives all objects new ones."""
-    others = """cache columns delete_columns include increment max_value min_value next_position reversed_nulls
+    others = """buckets cache columns delete_columns include increment max_value min_value next_position reversed_nulls
         modulus number owner_position position referenced remainder start target typmod where writable
         connection_limit valid_until referenced_by min_rowid"""
     structs = [s for s in vars(descriptors).values() if isinstance(s, type) and issubclass(s, msgspec.Struct)]
