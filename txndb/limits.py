@@ -1,6 +1,7 @@
 """Every limit in the system, with its unit in its name. All layers take their limits from here.
 
-`NodeLimits` holds those that an operator can set per node. `docs/operating.md` lists the error for each exceeded limit.
+`NodeLimits` holds those that an operator can set per node. `docs/guides/operating.md` lists the error for each exceeded
+limit.
 """
 
 from __future__ import annotations

@@ -240,7 +240,7 @@ def peer_bytes(rng: Random, cluster_id: bytes) -> bytes:
     """What somebody confused may send: hellos of nobody, packets that are damaged, frames of nothing.
 
     It never speaks for node 2 with the cluster's own id: who knows that and lies can do harm, without TLS
-    (`docs/guarantees.md`).
+    (`docs/reference/guarantees.md`).
     """
     node = rng.choice((1, 3, 77, 0, -1, 2**63 - 1))
     identity = cluster_id if rng.random() < 0.7 else rng.randbytes(16)

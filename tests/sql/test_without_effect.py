@@ -25,7 +25,7 @@ from txndb.sql.system.relations import no_rows
 
 ROOT = Path(__file__).parents[2]
 SQL = ROOT / "txndb/sql"
-PAGE = ROOT / "docs/without-effect.md"
+PAGE = ROOT / "docs/reference/without-effect.md"
 INTRODUCTION = """# Accepted without effect
 
 txndb accepts these options and settings so that schemas, dumps and clients written for PostgreSQL work, but they do not

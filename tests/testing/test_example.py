@@ -1,4 +1,5 @@
-"""The example of `docs/testing-your-application.md`, which shows this file between its two marks (a test compares)."""
+"""The example of `docs/guides/testing-your-application.md`, which shows this file between its two marks (a test
+compares)."""
 
 from __future__ import annotations
 
@@ -82,5 +83,5 @@ def test_nobody_buys_what_is_sold_out(shop: SimulatedCluster) -> None:
 def test_the_page_shows_this_file() -> None:
     text = Path(__file__).read_text()
     shown = text.partition("# --- shown from here\n")[2].partition("\n\n# --- to here")[0]
-    page = (Path(__file__).parents[2] / "docs/testing-your-application.md").read_text()
-    assert shown.strip() in page, "docs/testing-your-application.md shows another text than this file"
+    page = (Path(__file__).parents[2] / "docs/guides/testing-your-application.md").read_text()
+    assert shown.strip() in page, "docs/guides/testing-your-application.md shows another text than this file"

@@ -1,4 +1,4 @@
-"""Python values to parameters; PEP 249's type objects and constructors. `docs/python.md` has the table of types.
+"""Python values to parameters; PEP 249's type objects and constructors. `docs/guides/python.md` has the table of types.
 
 Parameters travel as text with a type OID where Python's type says it (str and None leave it to the server), bytes as
 binary. Integers take the smallest of int4, int8 and numeric that holds them, so that functions declared for integer are

@@ -183,7 +183,7 @@ class SimulatedCluster:
 
     def skew(self, node: int, offset_us: int) -> None:
         """Offset a node's wall clock. Beyond E, data stays correct but real-time order may not (see
-        `docs/guarantees.md`)."""
+        `docs/reference/guarantees.md`)."""
         host = self._host(node)
         host.note(f"has its clock off by {offset_us} us")
         host.clock.jump(offset_us)

@@ -345,7 +345,7 @@ class SimHost:
 
     @property
     def brain(self) -> Core | None:
-        """An alias of `core`, which docs/testing.md documents."""
+        """An alias of `core`, which docs/development/testing.md documents."""
         return self.core
 
     def watch_stop(self, callback: Callable[[], None]) -> int:

@@ -1,1 +1,1 @@
-"""BACKUP and RESTORE: versions of keys, copied to files and back (docs/backup.md)."""
+"""BACKUP and RESTORE: versions of keys, copied to files and back (docs/guides/backup.md)."""
