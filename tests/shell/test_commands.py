@@ -20,7 +20,9 @@ from txndb.shell.runner import Failed, Quit, Runner
 
 Run = Callable[[str | bytes], tuple[str, str]]
 SCHEMA = """CREATE TABLE people (id INT PRIMARY KEY, name TEXT); COMMENT ON COLUMN people.name IS 'in full';
-CREATE TABLE "Pets" (nick TEXT, owner INT REFERENCES people); CREATE VIEW names AS SELECT name FROM people"""
+CREATE TABLE "Pets" (nick TEXT, owner INT REFERENCES people); CREATE VIEW names AS SELECT name FROM people;
+CREATE TABLE parts (kit INT, num INT, in_kit INT, in_no INT, PRIMARY KEY (kit, num),
+  FOREIGN KEY (in_kit, in_no) REFERENCES parts)"""
 
 
 @pytest.fixture(scope="module")
@@ -138,13 +140,35 @@ def test_a_file_of_pg_dump(run: Run, postgres_url: str) -> None:
         ("SELECT 1; sel|", ["select"]),
         ("SELECT * FROM pe|", ['"Pets"', "people"]),
         ("SELECT | FROM people", ["id", "name"]),
-        ('SELECT * FROM people JOIN "Pets" AS p ON p.|', ["p.nick", "p.owner"]),
+        ('SELECT * FROM people JOIN "Pets" AS p ON p.|', ["p.owner = people.id", "p.nick", "p.owner"]),
+        (
+            'SELECT * FROM "Pets" LEFT JOIN people o ON |',
+            ['o.id = "Pets".owner', "nick", "owner", "id", "name"],
+        ),
+        ('SELECT * FROM people JOIN "Pets" p ON p.owner = people.|', ["people.id", "people.name"]),
+        (
+            "SELECT * FROM parts a JOIN people ON true JOIN parts b ON b|",
+            ["b.in_kit = a.kit AND b.in_no = a.num", "b.kit = a.in_kit AND b.num = a.in_no", "between", "by"],
+        ),
+        ("SELECT * FROM people JOIN names n ON n.|", ["n.name"]),
         ("INSERT INTO people (id, na|", ["name"]),
         ("SELECT * FROM people ORDER |", ["BY"]),
         ("SELECT 1::uu|", ["uuid"]),
         ("SELECT 'na|", []),
         ("DROP INDEX IF EXISTS peo|", ["people_pkey"]),
         ("SET statement_t|", ["statement_timeout"]),
+        ("SET LOCAL lock_t|", ["lock_timeout"]),
+        ("ALTER ROLE ann RESET lock_t|", ["lock_timeout"]),
+        ("SET wal_l|", []),
+        ("SHOW wal_l|", ["wal_level"]),
+        ("SET bytea_output |", ["TO"]),
+        ("SET bytea_output = |", ["escape", "hex", "DEFAULT"]),
+        ("SET transaction_isolation TO rep|", ["'repeatable read'"]),
+        ("SHOW CLUSTER |", ["SETTING", "SETTINGS"]),
+        ("RESET CLUSTER SETTING node|", ["node_dead_after"]),
+        ("SET CLUSTER SETTING rebalance = |", ["on", "off"]),
+        ("UPDATE people SET na|", ["name"]),
+        ("\\pset pager a|", ["always"]),
         ("\\wa|", ["\\watch"]),
         ("\\c def|", ["defaultdb"]),
     ],

@@ -69,3 +69,23 @@ def test_one_message_names_what_is_wrong_with_a_file(data: bytes, options: str, 
     refused = load(data, options)
     assert refused.exit_code == 1
     assert refused.stderr.splitlines()[0] == f"ERROR:  {message}"
+
+
+@pytest.mark.parametrize(
+    ("data", "options", "hint"),
+    [
+        ("id;name\r\n1;a,b\r\n2;c\r\n", "FORMAT csv, HEADER", "semicolons: use (FORMAT csv, DELIMITER ';')."),
+        ('1\t"a\nb"\n2\tc\n', "FORMAT csv", "tabs: use (FORMAT csv, DELIMITER E'\\t')."),
+        ("id|name\n1|a\n", "FORMAT csv, HEADER match", "pipes: use (FORMAT csv, DELIMITER '|')."),
+        ("1,a\n2,b\n", "FORMAT text", "commas: use (FORMAT csv)."),
+        ("1,a\n2,b\n", "FORMAT csv, DELIMITER ';'", "commas: use (FORMAT csv)."),
+        ("1;" + "a" * 40_000 + "\n2;" + "b" * 20_000 + "\n" + "3" * 9_000, "FORMAT csv", "DELIMITER ';')."),
+        ("x,a;b;c\n", "FORMAT csv", None),
+        ("1;a\n2\n", "FORMAT csv, DELIMITER ';'", None),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_another_delimiter_is_hinted_at(data: str, options: str, hint: str | None) -> None:
+    refused = load(data.encode(), options)
+    assert refused.exit_code == 1
+    assert f"{hint}\n" in refused.stderr if hint else "HINT" not in refused.stderr

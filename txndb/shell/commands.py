@@ -54,11 +54,13 @@ def _quit(runner: Runner, argument: str) -> None:
 
 
 def _help(runner: Runner, argument: str) -> None:
-    for name, command in COMMANDS.items():
-        runner.display.echo(f"  {name + ' ' + command.arguments:28}{command.summary}\n")
-    runner.display.echo(
+    lines = [
+        f"  {name + ' ' + command.arguments:28}{command.summary}\n" for name, command in COMMANDS.items()
+    ]
+    lines.append(
         "A statement ends with a semicolon. Tab completes. Ctrl-C cancels what runs, or clears the line.\n"
     )
+    (runner.display.page if runner.display.is_on_screen else runner.display.echo)("".join(lines))
 
 
 # output
@@ -66,7 +68,7 @@ def _help(runner: Runner, argument: str) -> None:
 
 def _expand(runner: Runner, argument: str) -> None:
     runner.display.set("expanded", argument)
-    runner.warn(f"Expanded display is {'on' if runner.display.options.expanded else 'off'}.\n")
+    runner.warn(f"Expanded display is {runner.display.options.expanded}.\n")
 
 
 def _timing(runner: Runner, argument: str) -> None:
@@ -78,8 +80,6 @@ def _pset(runner: Runner, argument: str) -> None:
     given, display = words(argument, runner.variables), runner.display
     if not given:
         display.echo("".join(map(display.describe, PrintOptions.__struct_fields__)))
-    elif given[0] == "pager":
-        runner.warn("There is no pager.\n")
     else:
         display.set(given[0], " ".join(given[1:]) if given[1:] else None)
         runner.warn(display.describe(given[0]))
@@ -184,13 +184,18 @@ def _watch(runner: Runner, argument: str) -> None:
         if (found := _WATCH.fullmatch(word)) is None:
             raise CommandError(f"expected seconds or count=N, not {word}")
         seconds, times = float(found["seconds"] or seconds), int(found["times"] or times)
-    with suppress(KeyboardInterrupt):
-        for number in count(1):
-            if runner.display.options.is_human_readable:
-                runner.display.write(f"{time.strftime('%c')} (every {seconds:g}s)\n\n")
-            if not runner.run(sql) or number == times:
-                return
-            time.sleep(seconds)
+    options = runner.display.options
+    pager, options.pager = options.pager, "off"  # A pager would stop the repetition until the user leaves it.
+    try:
+        with suppress(KeyboardInterrupt):
+            for number in count(1):
+                if options.is_human_readable:
+                    runner.display.write(f"{time.strftime('%c')} (every {seconds:g}s)\n\n")
+                if not runner.run(sql) or number == times:
+                    return
+                time.sleep(seconds)
+    finally:
+        options.pager = pager
 
 
 # the connection
@@ -260,8 +265,8 @@ COMMANDS: Final = {
     "\\password": Command(_password, "[ROLE]", "change a password"),
     "\\conninfo": Command(_conninfo, "", "where this is connected"),
     "\\encoding": Command(_encoding, "", "the encoding of the shell"),
-    "\\x": Command(_expand, "[on|off]", "one column a line"),
-    "\\pset": Command(_pset, "[OPTION [VALUE]]", "how results look"),
+    "\\x": Command(_expand, "[on|off|auto]", "one column a line; auto: if a row is too wide"),
+    "\\pset": Command(_pset, "[OPTION [VALUE]]", "how results look, and whether they are paged"),
     "\\timing": Command(_timing, "[on|off]", "how long each statement took"),
     "\\o": Command(_output, "[FILE]", "send results to a file, or no longer"),
     "\\echo": Command(_echo, "[-n] TEXT", "print"),

@@ -1,4 +1,4 @@
-"""Tab completion by cursor position: commands, files, tables, the columns of the statement's tables, and keywords."""
+"""Tab completion by cursor position: commands, files, tables, columns, join conditions, settings and keywords."""
 
 from __future__ import annotations
 
@@ -12,23 +12,11 @@ from prompt_toolkit.document import Document
 
 from txndb.client import Error
 from txndb.shell.commands import COMMANDS
-from txndb.shell.output import FORMATS, PrintOptions
+from txndb.shell.display import CHOICES
+from txndb.shell.names import Names, Table
+from txndb.shell.output import PrintOptions
 from txndb.shell.runner import Runner
 from txndb.shell.statements import cut, pieces, split_command
-
-_COLUMNS: Final = """\
-SELECT quote_ident(n.nspname), quote_ident(c.relname), pg_table_is_visible(c.oid), quote_ident(a.attname)
-FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-  JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid
-WHERE c.relkind IN ('r', 'p', 'v', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema')
-  AND a.attnum > 0 AND NOT a.attisdropped
-ORDER BY 1, 2, a.attnum"""
-_OTHERS: Final = """\
-SELECT 'database', quote_ident(datname) FROM pg_catalog.pg_database
-UNION SELECT 'schema', quote_ident(nspname) FROM pg_catalog.pg_namespace
-UNION SELECT 'index', quote_ident(relname) FROM pg_catalog.pg_class WHERE relkind = 'i'
-UNION SELECT 'sequence', quote_ident(relname) FROM pg_catalog.pg_class WHERE relkind = 'S'
-UNION SELECT 'show', name FROM pg_catalog.pg_settings ORDER BY 1, 2"""
 
 _STATEMENTS: Final = """ALTER ANALYZE BACKUP BEGIN CALL COMMENT COMMIT COPY CREATE DELETE DROP EXPLAIN INSERT LISTEN
 MERGE NOTIFY RESET RESTORE ROLLBACK SAVEPOINT SELECT SET SHOW TRUNCATE UPDATE VACUUM VALUES WITH"""
@@ -60,6 +48,17 @@ _LISTED_BY: Final = {
     "\\di": "index",
     "\\ds": "sequence",
 }
+_NO_ALIAS: Final = frozenset(f"{_KEYWORDS} FULL LATERAL NATURAL RIGHT TABLESAMPLE".lower().split())
+_SETTING: Final = re.compile(
+    r"(?:alter (?:role|user|database) \S+ (?:in database \S+ )?)?(?P<verb>set|reset|show) (?:(?:local|session) )?"
+    r"(?P<cluster>cluster (?P<setting>setting )?)?(?:(?P<name>\S+) (?P<to>to |= )?)?"
+)
+"""The beginning of a statement about a setting, with a space after each token."""
+_SETTING_KEYWORDS: Final = {
+    "set": "CLUSTER CONSTRAINTS LOCAL ROLE SESSION TRANSACTION",
+    "reset": "ALL CLUSTER ROLE",
+    "show": "ALL CLUSTER COLUMNS DATABASES INDEXES RANGES SCHEMAS TABLES",
+}
 _NAME: Final = r'(?:[\w.]|"[^"]*")+'
 _TOKEN: Final = re.compile(rf"--[^\r\n]*|/\*.*?\*/|('[^']*'|{_NAME}|::|\S)", re.DOTALL)
 _BEGUN: Final = re.compile(r'[\w."]*\Z')
@@ -70,10 +69,7 @@ class SqlCompleter(Completer):
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        self._columns: dict[str, list[str]] = {}
-        """Maps every name of a table (qualified or not) to its columns."""
-        self._others: dict[str, list[str]] = {}
-        """Maps a keyword to the object names that may follow it."""
+        self._names = Names()
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterable[Completion]:
         self._refresh()
@@ -95,11 +91,11 @@ class SqlCompleter(Completer):
         if name in ("\\i", "\\ir", "\\o", "\\e") or words[-2].lower() in ("from", "to"):
             return PathCompleter(expanduser=True).get_completions(Document(word.lstrip("'")), event)
         if name in _LISTED_BY:
-            return _matching(word, self._others.get(_LISTED_BY[name], ()))
+            return _matching(word, self._names.objects.get(_LISTED_BY[name], ()))
         choices = {
             "\\pset": PrintOptions.__struct_fields__,
-            "format": FORMATS,
-            "\\x": ("on", "off"),
+            **CHOICES,
+            "\\x": CHOICES["expanded"],
             "\\timing": ("on", "off"),
         }
         return _matching(
@@ -107,7 +103,7 @@ class SqlCompleter(Completer):
         )
 
     def _tables(self, word: str) -> list[str]:
-        return [name for name in self._columns if "." in word or not name.startswith("public.")]
+        return [name for name in self._names.tables if "." in word or not name.startswith("public.")]
 
     def _expected(self, before: list[str], word: str, after: list[str]) -> tuple[Iterable[str], str]:
         """The names and the keywords that may follow the tokens `before`."""
@@ -115,12 +111,12 @@ class SqlCompleter(Completer):
         if not before:
             return (), _STATEMENTS
         last = before[-1]
-        if before in (["set"], ["reset"], ["show"]):
-            return self._others.get("show", ()), "RANGES" if last == "show" else ""
+        if setting := self._in_setting(before):
+            return setting
         if keywords := (_AFTER_FIRST if len(before) == 1 else _AFTER).get(last):
             return (), keywords
-        if last in self._others:
-            return self._others[last], ""
+        if last in self._names.objects:
+            return self._names.objects[last], ""
         clause = next((token for token in reversed(before) if token in _BEFORE_TABLE + _BEFORE_COLUMN), "")
         if last in _BEFORE_TABLE or (last, clause) == (",", "from") or (last == "on" and "index" in before):
             return self._tables(word), "STDIN" if (before[0], last) == ("copy", "from") else ""
@@ -128,33 +124,72 @@ class SqlCompleter(Completer):
         if clause not in _BEFORE_COLUMN:
             return (), keywords
         scope = self._scope(before + after)
+        joins = self._join_conditions(before) if clause == "on" and last in ("on", "and") else []
         if owner := word.rpartition(".")[0]:
-            return [f"{owner}.{column}" for column in scope.get(_folded(owner), ())], ""
-        return [
-            column for columns in (scope or self._columns).values() for column in columns
-        ], keywords if word else ""
+            table = scope.get(_folded(owner))
+            return [*joins, *(f"{owner}.{name}" for name in table.columns.values())] if table else (), ""
+        columns = [
+            name for table in (scope or self._names.tables).values() for name in table.columns.values()
+        ]
+        return joins + columns, keywords if word else ""
 
-    def _scope(self, tokens: list[str]) -> dict[str, list[str]]:
-        """The columns of the tables that a statement names, by name and by alias."""
+    def _in_setting(self, before: list[str]) -> tuple[Iterable[str], str] | None:
+        """Return the names and keywords that may follow in SET, RESET or SHOW, or None in another statement."""
+        found = _SETTING.fullmatch(" ".join(before) + " ")
+        if found is None:
+            return None
+        verb, name = found["verb"], found["name"]
+        settings = self._names.cluster_settings if found["cluster"] else self._names.settings
+        if found["cluster"] and not found["setting"]:
+            return (), "SETTING SETTINGS" if verb == "show" else "SETTING"
+        if name is None:
+            names = [name for name, setting in settings.items() if setting.is_settable or verb == "show"]
+            return names, _SETTING_KEYWORDS[verb] if len(before) == 1 else ""
+        if name not in settings or verb != "set":
+            return None
+        if not found["to"]:
+            return (), "TO"
+        values = [value if value.isidentifier() else f"'{value}'" for value in settings[name].values]
+        return values, "" if found["cluster"] else "DEFAULT"
+
+    def _references(self, tokens: list[str]) -> Iterator[tuple[str, Table]]:
+        """Yield the tables that a statement names, each with its alias or else its name."""
         tokens = [token for token in tokens if token != "as"]
-        return {
-            name: self._columns[token]
-            for at, token in enumerate(tokens)
-            if token in self._columns
-            for name in tokens[at : at + 2]
-        }
+        for token, following in zip(tokens, [*tokens[1:], ""], strict=True):
+            if token in self._names.tables:
+                is_alias = re.fullmatch(_NAME, following) and following not in _NO_ALIAS
+                yield following if is_alias else token, self._names.tables[token]
+
+    def _scope(self, tokens: list[str]) -> dict[str, Table]:
+        """Return the tables that a statement names, by the names that may qualify their columns."""
+        return dict(self._references(tokens))
+
+    def _join_conditions(self, before: list[str]) -> list[str]:
+        """Return a condition for each foreign key between the table that is being joined and an earlier one."""
+        start = max((at for at, token in enumerate(before) if token in ("from", "merge")), default=0)
+        references = list(self._references(before[start:]))
+        if not references:
+            return []
+        (name, joined), found = references.pop(), []
+        for other_name, other in reversed(references):
+            for key in self._names.foreign_keys:
+                ends = (key.table_oid, key.columns), (key.referenced_oid, key.referenced_columns)
+                for (oid, columns), (other_oid, other_columns) in (ends, ends[::-1]):
+                    if (oid, other_oid) == (joined.oid, other.oid):
+                        equalities = (
+                            f"{name}.{joined.columns.get(one)} = {other_name}.{other.columns.get(another)}"
+                            for one, another in zip(columns, other_columns, strict=True)
+                        )
+                        found.append(" AND ".join(equalities))
+        return found
 
     def _refresh(self) -> None:
         conn = self._runner.conn
         if not self._runner.names_stale or conn.in_transaction:
             return
-        self._columns, self._others = {}, {}
+        self._names = Names()
         with suppress(Error):  # After an error, the next Tab tries again.
-            for schema, table, visible, column in conn.execute(_COLUMNS):
-                for name in [table] * visible + [f"{schema}.{table}"]:
-                    self._columns.setdefault(name, []).append(column)
-            for kind, name in conn.execute(_OTHERS):
-                self._others.setdefault(kind, []).append(name)
+            self._names.load(conn)
             self._runner.names_stale = False
         conn.rollback()  # With AUTOCOMMIT off, the queries began a transaction.
 
@@ -170,5 +205,5 @@ def _tokens(text: str) -> list[str]:
 def _matching(word: str, candidates: Iterable[str]) -> Iterator[Completion]:
     begun = word.lower().replace('"', "")
     for candidate in dict.fromkeys(candidates):
-        if candidate.lower().replace('"', "").startswith(begun):
+        if candidate.lower().replace('"', "").lstrip("'").startswith(begun):
             yield Completion(candidate, start_position=-len(word))

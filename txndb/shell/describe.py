@@ -9,7 +9,6 @@ import msgspec
 
 from txndb.client import Connection
 from txndb.shell.arguments import CommandError, substitute, unquoted
-from txndb.shell.output import format_result
 from txndb.shell.runner import Runner
 
 DATABASES: Final = """\
@@ -131,14 +130,16 @@ def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
     if not found:
         raise CommandError(f'Did not find any table named "{pattern}".')
     options = msgspec.structs.replace(display.options, footer=False, title="")
+    if options.expanded == "auto":
+        options.expanded = "off"
+    parts = []
     visible = [row for row in found if row[-1] or "." in pattern]
     for schema, name, kind, _, oid, _ in visible or found:
         columns = conn.execute(_COLUMNS.format(oid=oid, more=_COLUMN_COMMENT if verbose else ""))
-        display.write(
-            f'{kind.capitalize()} "{schema}.{name}"\n' + format_result(columns, options.style, options)
-        )
+        parts += [f'{kind.capitalize()} "{schema}.{name}"\n', display.format(columns, options)]
         if options.is_human_readable:
-            display.write(_footer(conn, oid, _SECTIONS | _VERBOSE_SECTIONS if verbose else _SECTIONS))
+            parts.append(_footer(conn, oid, _SECTIONS | _VERBOSE_SECTIONS if verbose else _SECTIONS))
+    display.page("".join(parts))
 
 
 def _footer(conn: Connection, oid: int, sections: dict[str, str]) -> str:

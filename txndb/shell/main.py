@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import shutil
 import sys
 from collections.abc import Sequence
 from typing import Final
@@ -52,7 +53,8 @@ def main(
     def warn(text: str) -> None:
         click.echo(text, nl=False, err=not interactive)
 
-    runner = Runner(conn, Display(style, write), warn, dispatch)
+    screen_size = shutil.get_terminal_size if sys.stdin.isatty() and sys.stdout.isatty() else None
+    runner = Runner(conn, Display(style, write, screen_size), warn, dispatch)
     try:
         if interactive:
             from txndb.shell.prompt import interact

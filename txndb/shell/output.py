@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import math
+import re
 from collections.abc import Callable, Sequence
 from datetime import date, time
 from decimal import Decimal
@@ -20,6 +21,7 @@ NULL: Final = "NULL"
 FORMATS: Final = ("table", "csv", "json", "vertical", "unaligned")
 _BOOL_OID: Final = 16
 _PANEL_WIDTH_MAX: Final = 60
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
@@ -30,17 +32,18 @@ class PrintOptions(msgspec.Struct):
     """The options of \\pset."""
 
     format: str = "table"
-    expanded: bool = False
+    expanded: str = "auto"
     null: str = NULL
     fieldsep: str = "|"
     tuples_only: bool = False
     footer: bool = True
     title: str = ""
+    pager: str = "on"
 
     @property
     def style(self) -> str:
         """The one of `FORMATS` that is in effect."""
-        return "vertical" if self.expanded else self.format
+        return "vertical" if self.expanded == "on" else self.format
 
     @property
     def is_human_readable(self) -> bool:
@@ -48,29 +51,47 @@ class PrintOptions(msgspec.Struct):
         return self.style in ("table", "vertical") and not self.tuples_only
 
 
-def format_result(cursor: Cursor, style: str, options: PrintOptions | None = None) -> str:
-    """The rows of the cursor's current result, with a final newline."""
+def format_result(cursor: Cursor, options: PrintOptions, screen_width: int = 0) -> str:
+    """Format the rows of the cursor's current result, with a final newline.
+
+    `screen_width` is given if the text goes to a terminal. Control characters in a table are then made visible, and
+    with `expanded` set to auto, a table that is too wide is shown with one column per line.
+    """
+    style = options.style
     description = cursor.description
     assert description is not None
     names = [column[0] for column in description]
     if style == "json":
         return _json(cursor, names)
     rows = cursor.fetch_text()
-    options = options or PrintOptions()
     head: list[TextRow] = [] if options.tuples_only else [tuple(names)]
     if style == "csv":
         return _csv(head + rows)
     texts = [[options.null if value is None else value for value in row] for row in rows]
+    if screen_width and style != "unaligned":
+        names, *texts = [list(map(_visible, row)) for row in (names, *texts)]
     if style == "vertical":
         body = _vertical(names, texts)
     elif style == "unaligned":
         body = "".join(options.fieldsep.join(row) + "\n" for row in ([names, *texts] if head else texts))
     else:
         right = [column[1] == NUMBER and column[1] != _BOOL_OID for column in description]
-        body = "".join(f"{line}\n" for line in _table(names, right, texts)[0 if head else 2 :])
+        lines = _table(names, right, texts)
+        may_expand = options.expanded == "auto" and len(names) > 1 and texts
+        if may_expand and 0 < screen_width < len(lines[1]):  # The rule under the headings has the full width.
+            body = _vertical(names, texts)
+        else:
+            body = "".join(f"{line}\n" for line in lines[0 if head else 2 :])
     if options.tuples_only:
         return body
     return (options.title and f"{options.title}\n") + body + (_row_count(len(rows)) if options.footer else "")
+
+
+def _visible(text: str) -> str:
+    """Expand tabs and escape other control characters, as psql does, so that a value cannot steer the terminal."""
+    if text.isprintable():
+        return text
+    return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02X}", text.replace("\r", "\\r")).expandtabs()
 
 
 def _csv(rows: list[TextRow]) -> str:

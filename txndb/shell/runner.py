@@ -16,6 +16,7 @@ from typing import IO, Final
 from txndb.client import Connection, Cursor, DataError, Error
 from txndb.shell.arguments import CommandError, substitute, switch
 from txndb.shell.copydata import file_data
+from txndb.shell.delimiters import DataSample
 from txndb.shell.display import Display
 from txndb.shell.output import format_error
 from txndb.shell.script import NotTextError, Script, copy_lines, decoded
@@ -154,7 +155,7 @@ class Runner:
         sink: Callable[[Iterable[bytes]], None] | None = None,
     ) -> bool:
         """Run a statement, show its outcome and return whether it succeeded. COPY reads `data` or writes to `sink`."""
-        started, done = time.perf_counter(), False
+        started, done = time.perf_counter() - self.display.paged_s, False
         try:
             try:
                 self._send(sql, data, sink)
@@ -173,18 +174,20 @@ class Runner:
             if not self.interactive:
                 raise Failed from None
         if self.timing:
-            self.warn(f"Time: {(time.perf_counter() - started) * 1000:.3f} ms\n")
+            self.warn(f"Time: {(time.perf_counter() - self.display.paged_s - started) * 1000:.3f} ms\n")
         return done
 
     def _send(
         self, sql: str, data: Iterable[bytes] | None, sink: Callable[[Iterable[bytes]], None] | None
     ) -> None:
         if data is not None:
+            sample = DataSample(data)
             try:
-                self._tag(self.conn.copy_in(sql, data))
+                self._tag(self.conn.copy_in(sql, sample))
             except DataError as error:
                 if error.sqlstate == "22021" and not error.hint:
                     error.hint = "Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252')."
+                error.hint = error.hint or sample.delimiter_hint(sql, error)
                 raise
         elif sink is not None:
             sink(self.conn.copy_out(sql))

@@ -1,0 +1,91 @@
+"""What changes when results go to a terminal: the pager, and expanded output for wide rows."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from txndb.client import Connection, connect
+from txndb.shell.commands import dispatch
+from txndb.shell.display import Display
+from txndb.shell.runner import Runner
+from txndb.shell.script import Script
+
+Show = Callable[..., tuple[str, str]]
+SCREEN = os.terminal_size((40, 10))
+LONG = "SELECT generate_series(1, 7) AS n;"
+WIDE = "SELECT repeat('a', 18) AS a, repeat('b', 18) AS b;"
+
+
+@pytest.fixture(scope="module")
+def database() -> Iterator[Connection]:
+    with connect(autocommit=True) as conn:
+        yield conn
+
+
+@pytest.fixture
+def show(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Show:
+    """Runs a script, and returns what was written directly and what the pager got."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PSQL_PAGER", raising=False)
+    monkeypatch.setenv("PAGER", "cat >> paged")
+
+    def run(script: str, *, terminal: bool = True) -> tuple[str, str]:
+        Path("paged").write_text("")
+        shown = list[str]()
+        display = Display("table", shown.append, (lambda: SCREEN) if terminal else None)
+        Runner(database, display, len, dispatch).run_script(Script(io.StringIO(script)))
+        return "".join(shown), Path("paged").read_text()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("script", "is_paged"),
+    [
+        (LONG, True),
+        (LONG.replace("7", "6"), False),
+        (f"\\x off\n{WIDE}", True),
+        (f"\\pset pager off\n{LONG}", False),
+        (f"\\pset pager\n{LONG}", False),
+        ("\\pset pager always\nSELECT 1;", True),
+        (f"{LONG[:-1]} \\watch 0 c=1", False),
+        ("\\d pg_class", True),
+        ("\\?", True),
+    ],
+)
+def test_output_that_does_not_fit_is_paged(show: Show, script: str, is_paged: bool) -> None:
+    assert tuple(map(bool, show(script))) == (not is_paged, is_paged)
+
+
+def test_the_pager_is_chosen_as_by_psql(show: Show, monkeypatch: pytest.MonkeyPatch) -> None:
+    table, _ = show(LONG, terminal=False)
+    assert show(LONG) == ("", table)
+    for pager, expected in (
+        ("head -1 > paged", ("", " n\n")),
+        (" ", (table, "")),
+        ("./missing", (table, "")),
+    ):
+        monkeypatch.setenv("PSQL_PAGER", pager)
+        assert show(LONG) == expected
+    monkeypatch.setenv("PSQL_PAGER", "true")  # The user leaves before the pager has read everything.
+    assert show("SELECT repeat('x', 200000);") == ("", "")
+
+
+def test_a_row_that_does_not_fit_is_expanded_only_on_the_screen(show: Show) -> None:
+    assert show(WIDE)[0].startswith("-[ RECORD 1 ]")
+    assert "RECORD" not in show(WIDE.replace("18", "17", 1))[0]
+    table, _ = show(WIDE, terminal=False)
+    assert "-+-" in table
+    assert show(f"\\o out\n{WIDE}\n\\o") == ("", "")
+    assert Path("out").read_text() == table
+
+
+def test_a_value_cannot_steer_the_terminal(show: Show) -> None:
+    sql = "SELECT E'\\x1b[2J\\r' AS v;"
+    assert show(sql)[0].splitlines()[2] == " \\x1B[2J\\r"
+    assert "\x1b[2J" in show(sql, terminal=False)[0]
