@@ -23,7 +23,7 @@ import psycopg
 from peer import postgresql, program
 from run import number, replace_between
 
-from txndb.server.http import resident_bytes_of
+from txndb.platform import resident_bytes_of
 from txndb.tools.bench import percentile
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 

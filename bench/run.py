@@ -18,7 +18,7 @@ from peer import program
 from transactions import PGBENCH, load, processor_ms, run
 
 from txndb.client import connect
-from txndb.server.http import resident_bytes_of
+from txndb.platform import resident_bytes_of
 from txndb.tools.localcluster import LocalCluster
 
 IDLE_S = 10.0

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from txndb.client import *  # noqa: F403 - `__all__` below says which
 
-__version__ = "0.1.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "BINARY",

@@ -19,7 +19,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from txndb.server.http import resident_bytes_of
+from txndb.platform import resident_bytes_of
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 pytestmark = pytest.mark.process

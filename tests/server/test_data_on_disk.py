@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import txndb
+from txndb import platform
 from txndb.errors import StoreError
 from txndb.server import resources
 from txndb.server.config import ConfigError, parse_cache
@@ -86,7 +87,7 @@ def test_a_bulk_load_puts_compactions_off_until_it_has_ended(tmp_path) -> None:
 
 
 def test_the_cache_fits_a_container(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(resources, "_CGROUPS", tmp_path)
+    monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")
     assert resources.default_cache_bytes() == 32 << 20
     assert parse_cache("1.5GB") == 3 << 29

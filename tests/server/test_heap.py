@@ -13,14 +13,10 @@ def test_a_process_that_grew_is_looked_through(monkeypatch: pytest.MonkeyPatch) 
     sizes = iter([100, 150, 100 + heap.GROWTH_BYTES, 120, 130, 99 + heap.GROWTH_BYTES])
     trimmed: list[int] = []
 
-    class Library:
-        def __init__(self, name: None) -> None:
-            self.malloc_trim = trimmed.append
-
     async def run() -> None:
         monkeypatch.setattr(heap, "TRIM_INTERVAL_S", 0)
         monkeypatch.setattr(heap, "resident_bytes", lambda: next(sizes))
-        monkeypatch.setattr(heap.ctypes, "CDLL", Library)
+        monkeypatch.setattr(heap, "heap_trimmer", lambda: lambda: trimmed.append(0))
         with pytest.raises(RuntimeError):  # the sizes are used up
             await heap.trim_heap()
 

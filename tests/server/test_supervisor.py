@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 import txndb
-from txndb.server import resources
+from txndb import platform
 from txndb.server.config import ConfigError, ServerConfig, parse_processes
 from txndb.server.disk.machinedir import MachineDir
 from txndb.server.supervisor import Supervisor
@@ -141,8 +141,8 @@ def test_a_wrong_number_of_processes_is_refused(text):
 
 
 def test_auto_heeds_the_quota_of_a_container(tmp_path, monkeypatch):
-    monkeypatch.setattr(resources, "_CGROUPS", tmp_path)
+    monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
     (tmp_path / "cpu.max").write_text("max 100000\n")
-    assert resources.usable_cores() == len(os.sched_getaffinity(0))
+    assert platform.usable_cores() == len(os.sched_getaffinity(0))
     (tmp_path / "cpu.max").write_text("150000 100000\n")
-    assert resources.usable_cores() == 1
+    assert platform.usable_cores() == 1

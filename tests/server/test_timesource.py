@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from txndb.errors import StoreError
-from txndb.server.timesource import UNBOUNDED_US, KernelClock, host_id, make_time_source
+from txndb.platform import UNBOUNDED_US, KernelClock, host_id
+from txndb.server.timesource import make_time_source
 
 
 def test_time_sources() -> None:

@@ -130,6 +130,21 @@ def test_no_machine_is_named() -> None:
     assert found == []
 
 
+def test_one_module_knows_the_platform() -> None:
+    """`txndb jepsen` is exempt, because its faults need Linux's namespaces and mounts."""
+    specific = re.compile(
+        r"sys\.platform|os\.(fsync|fdatasync|O_DSYNC|sched_getaffinity|sysconf)|[\"']/(proc|sys)/|time\.CLOCK_"
+        r"|select\.(poll|POLL)|socket\.(MSG_DONTWAIT|TCP_INFO|TCP_KEEP|TCP_USER)|import resource"
+    )
+    found = [
+        f"{name(path)}: {match[0]}"
+        for path in modules("txndb")
+        if not name(path).startswith(("txndb/platform.py", "txndb/testing/jepsen/"))
+        for match in specific.finditer(path.read_text("utf-8"))
+    ]
+    assert found == []
+
+
 def test_no_error_is_swallowed() -> None:
     """`except …: pass` hides what happened; `contextlib.suppress` names what may, in one line."""
     silent = []

@@ -6,13 +6,13 @@ Only readiness is awaited, never a read or a write: a task that is cancelled in 
 from __future__ import annotations
 
 import asyncio
-import select
+import math
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from txndb.client.waiting import poll
+from txndb.platform import HUNG_UP, INTERRUPTIBLE_S, READABLE, WINDOWS, WRITABLE, poll
 
 T = TypeVar("T")
 
@@ -24,12 +24,12 @@ class _Wait:
         loop = asyncio.get_running_loop()
         self.events: asyncio.Future[int] = loop.create_future()
         self._descriptor: int | None = descriptor
-        self._writes = bool(events & select.POLLOUT)
+        self._writes = bool(events & WRITABLE)
         self._timer = None if timeout_s is None else loop.call_later(timeout_s, self.end, 0)
-        if events & select.POLLIN:
-            loop.add_reader(descriptor, self.end, select.POLLIN)
+        if events & READABLE:
+            loop.add_reader(descriptor, self.end, READABLE)
         if self._writes:
-            loop.add_writer(descriptor, self.end, select.POLLOUT)
+            loop.add_writer(descriptor, self.end, WRITABLE)
 
     def end(self, events: int) -> None:
         """End the wait. Only the first call has an effect, because the descriptor may later belong to another
@@ -55,15 +55,35 @@ class AsyncioWaiter:
 
     def __init__(self) -> None:
         self._waits: dict[socket.socket, _Wait] = {}
+        self._poller: ThreadPoolExecutor | None = None
 
     async def ready(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:
         if timeout_s == 0:
             return poll(sock, events, 0)
+        if WINDOWS and not isinstance(asyncio.get_running_loop(), asyncio.SelectorEventLoop):
+            return await self._ready_in_thread(sock, events, timeout_s)
         wait = self._waits[sock] = _Wait(sock.fileno(), events, timeout_s)
         try:
             return await wait.events
         finally:
             self._waits.pop(sock).end(0)
+
+    async def _ready_in_thread(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:
+        """Wait in a thread, because the default event loop of Windows cannot report that a socket is ready."""
+        if self._poller is None:
+            self._poller = ThreadPoolExecutor(2, "txndb-aio")  # The second thread serves a cancel request.
+        loop = asyncio.get_running_loop()
+        end_s = math.inf if timeout_s is None else loop.time() + timeout_s
+        while (left_s := end_s - loop.time()) > 0:
+            try:
+                came = await loop.run_in_executor(
+                    self._poller, poll, sock, events, min(left_s, INTERRUPTIBLE_S)
+                )
+            except (OSError, ValueError):  # Another task has closed the socket.
+                return HUNG_UP
+            if came:
+                return came
+        return 0
 
     async def call(self, make: Callable[[], T], discard: Callable[[T], object]) -> T:
         # Each call gets its own thread. In the loop's pool, connections to a dead host would queue behind each other.
@@ -79,5 +99,5 @@ class AsyncioWaiter:
 
     def close(self, sock: socket.socket) -> None:
         if sock in self._waits:
-            self._waits[sock].end(select.POLLHUP)
+            self._waits[sock].end(HUNG_UP)
         sock.close()

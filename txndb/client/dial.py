@@ -10,7 +10,6 @@ from __future__ import annotations
 import random
 import socket
 import ssl
-import struct
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -18,7 +17,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final, Protocol
 
-from txndb import silence
+from txndb import platform, silence
 from txndb.client.errors import Error, OperationalError, from_node, lost
 from txndb.client.handover import HandedRows
 from txndb.client.target import Target
@@ -51,6 +50,8 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
     host, port = address
     with ExitStack() as on_failure:
         if host.startswith("/"):
+            if platform.WINDOWS:
+                raise ConnectionError("Windows has no Unix sockets: name a host")
             made = on_failure.enter_context(socket.socket(socket.AF_UNIX))
             made.settimeout(target.connect_timeout_s)
             made.connect(f"{host}/.s.PGSQL.{port}")
@@ -73,13 +74,11 @@ def _open_transport(index: int, target: Target, encrypted: bool) -> Transport:
 
 def _tune(sock: socket.socket, target: Target) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    look = struct.pack("ll", *divmod(int(silence.LOOK_S * 1e6), 1_000_000))
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, look)
+    platform.limit_blocking_receive(sock, silence.LOOK_S)
     if target.keepalives:
         silence.keep_probing(sock, unanswered_max=3)
     for option, value in target.tcp_options:
-        if hasattr(socket, option):  # not every system has all of them
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+        platform.set_tcp_option(sock, option, value)
 
 
 class EmbeddedNode(Protocol):
@@ -202,9 +201,10 @@ class EmbeddedDialer:
     def _find(self, path: str | None) -> _SharedNode:
         found = self._open_paths.get(path) if path is not None else None
         if found is None:
-            from txndb.server.embedded import open_embedded
-
             try:
+                platform.check_nodes_can_run()
+                from txndb.server.embedded import open_embedded
+
                 found = _SharedNode(open_embedded(path), path)
             except TxndbError as error:
                 raise from_node(error) from error

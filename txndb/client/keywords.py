@@ -8,9 +8,10 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.client.errors import InterfaceError
+from txndb.platform import KEEPALIVE_IDLE
 
 TCP_OPTIONS: Final = {
-    "keepalives_idle": "TCP_KEEPIDLE",
+    "keepalives_idle": KEEPALIVE_IDLE,
     "keepalives_interval": "TCP_KEEPINTVL",
     "keepalives_count": "TCP_KEEPCNT",
     "tcp_user_timeout": "TCP_USER_TIMEOUT",

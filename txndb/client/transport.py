@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import ssl
 from typing import Final, NamedTuple
 
 from txndb.client.tls_options import TlsOptions
-from txndb.client.waiting import poll
 from txndb.pgwire import frontend
+from txndb.platform import READABLE, poll
 from txndb.tls.tunnel import POSTGRESQL, Tunnel
 
 _HANDSHAKE_BYTES: Final = 16384
@@ -38,7 +37,7 @@ def negotiate(sock: socket.socket, tls: TlsOptions, host: str) -> Tunnel | None:
 
 
 def _receive(sock: socket.socket, count: int) -> bytes:
-    if not poll(sock, select.POLLIN, sock.gettimeout()):
+    if not poll(sock, READABLE, sock.gettimeout()):
         raise TimeoutError("timed out")
     if data := sock.recv(count):
         return data

@@ -6,10 +6,11 @@ completion without an event loop.
 
 from __future__ import annotations
 
-import select
 import socket
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, TypeVar
+
+from txndb.platform import WINDOWS, poll
 
 T = TypeVar("T")
 Steps = Coroutine[Any, Any, T]
@@ -24,7 +25,7 @@ class Waiter(Protocol):
     """The exceptions that a wait raises when the program interrupts it."""
 
     async def ready(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:
-        """Wait for poll(2) events, and return those that occurred, or 0 after the timeout."""
+        """Wait for events such as `READABLE`, and return those that occurred, or 0 after the timeout."""
 
     async def call(self, make: Callable[[], T], discard: Callable[[T], object]) -> T:
         """Return the result of `make`, which may block. If the wait is cancelled, pass the result to `discard`."""
@@ -33,17 +34,10 @@ class Waiter(Protocol):
         """Close a socket that another task or thread may be waiting for."""
 
 
-def poll(sock: socket.socket, events: int, timeout_s: float | None) -> int:
-    """Block as `Waiter.ready` specifies. `select` is not used because it supports only 1,024 descriptors."""
-    poller = select.poll()
-    poller.register(sock, events)
-    return sum(seen for _, seen in poller.poll(None if timeout_s is None else timeout_s * 1000))
-
-
 class BlockingWaiter:
     """The `Waiter` that blocks a thread."""
 
-    blocks = True
+    blocks = not WINDOWS  # There, Ctrl-C would not end a blocked call.
     interrupts: tuple[type[BaseException], ...] = (KeyboardInterrupt,)
 
     async def ready(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import select
 import socket
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
@@ -28,9 +27,10 @@ from txndb.client.errors import (
 )
 from txndb.client.passwords import Login
 from txndb.client.transport import Transport
-from txndb.client.waiting import BLOCKING, Waiter, poll
+from txndb.client.waiting import BLOCKING, Waiter
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.platform import READABLE, WRITABLE, poll, receive_now, send_now
 from txndb.tls.tunnel import Tunnel, reason_of
 
 RECEIVE_BYTES: Final = 256 * 1024
@@ -128,7 +128,7 @@ class Wire:
         """Close the connection. The server rolls back an open transaction."""
         if self._sock is not None:
             with contextlib.suppress(OSError):
-                self._sock.send(self._transport.sealed(frontend.TERMINATE), socket.MSG_DONTWAIT)
+                send_now(self._sock, self._transport.sealed(frontend.TERMINATE))
             self._drop()
 
     def alive(self) -> bool:
@@ -147,7 +147,7 @@ class Wire:
         return not self.closed
 
     def _has_input_now(self, sock: socket.socket) -> bool:
-        return bool(poll(sock, select.POLLIN, 0))
+        return bool(poll(sock, READABLE, 0))
 
     async def cancel(self) -> None:
         """Ask the server, over another connection, to end what runs here with 57014."""
@@ -156,7 +156,7 @@ class Wire:
             sock.sendall(transport.sealed(frontend.cancel_request(*self._key)))
             # The server closes this connection once it has cancelled, so no later statement is hit.
             with contextlib.suppress(ConnectionError):
-                while await self._waiter.ready(sock, select.POLLIN, sock.gettimeout()):
+                while await self._waiter.ready(sock, READABLE, sock.gettimeout()):
                     if not sock.recv(RECEIVE_BYTES):  # TLS may send records of its own first.
                         break
 
@@ -183,11 +183,11 @@ class Wire:
         left = memoryview(self._transport.sealed(data))
         while True:
             with contextlib.suppress(BlockingIOError):
-                left = left[sock.send(left, socket.MSG_DONTWAIT) :]
+                left = left[send_now(sock, left) :]
             if not left:
                 return
-            events = await self._ready(sock, select.POLLIN | select.POLLOUT)
-            if events & ~select.POLLOUT:
+            events = await self._ready(sock, READABLE | WRITABLE)
+            if events & ~WRITABLE:
                 self._read_more(sock)
 
     async def _ready(self, sock: socket.socket, events: int, timeout_s: float | None = None) -> int:
@@ -209,7 +209,7 @@ class Wire:
     def _close_and_read_error(self) -> Error | None:
         """Close, and return the FATAL error with which the server stopped reading (such as an oversized message)."""
         with contextlib.suppress(OSError):
-            while self._sock is not None and (data := self._sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)):
+            while self._sock is not None and (data := receive_now(self._sock, RECEIVE_BYTES)):
                 self._pending.extend(self._messages(data))
         self._drop()
         return next(
@@ -245,9 +245,9 @@ class Wire:
         return self._parser.feed(data if tunnel is None else tunnel.decrypt(data))
 
     async def _receive_when_ready(self, sock: socket.socket) -> bytes:
-        while await self._ready(sock, select.POLLIN, sock.gettimeout()):
+        while await self._ready(sock, READABLE, sock.gettimeout()):
             with contextlib.suppress(BlockingIOError):
-                return sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)
+                return receive_now(sock, RECEIVE_BYTES)
         raise TimeoutError(errno.ETIMEDOUT, "timed out")
 
     async def _next_message(self) -> Any:
@@ -257,7 +257,7 @@ class Wire:
 
     async def _has_input(self, timeout_s: float | None) -> bool:
         """Return whether `_receive` can proceed without waiting, now or within the timeout."""
-        return self._sock is None or bool(await self._waiter.ready(self._sock, select.POLLIN, timeout_s))
+        return self._sock is None or bool(await self._waiter.ready(self._sock, READABLE, timeout_s))
 
     async def await_notification(self, timeout_s: float | None) -> None:
         """Read asynchronous messages until a notification arrives or the server is silent for `timeout_s`."""

@@ -32,6 +32,17 @@ def fail(message: str, exit_code: int) -> NoReturn:
     sys.exit(exit_code)
 
 
+def require_node_platform() -> None:
+    """End the command if this platform cannot run a node. Call it before importing a node's modules."""
+    from txndb.errors import StoreError
+    from txndb.platform import check_nodes_can_run
+
+    try:
+        check_nodes_can_run()
+    except StoreError as error:
+        fail(f"{error.message}. {error.hint}", 1)
+
+
 @click.command()
 @click.option("--data", "data_dir", type=click.Path(path_type=Path, file_okay=False), help="Data directory.")
 @click.option(
@@ -100,6 +111,7 @@ def start(
     **as_given: Any,
 ) -> None:
     """Run a node. The first one, without --join, founds a new cluster."""
+    require_node_platform()
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
     from txndb.server import config as configs

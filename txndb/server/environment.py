@@ -19,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from txndb import platform
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
@@ -147,8 +148,7 @@ class RealEnvironment:
     def open_worker(self, name: str) -> IoExecutor:
         worker = ThreadIo(name)
         self._workers += (worker,)
-        if sys.platform == "linux":  # elsewhere this would slow the whole process
-            worker.run(lambda: os.nice(WORKER_NICENESS))
+        worker.run(lambda: platform.lower_thread_priority(WORKER_NICENESS))
         return worker
 
     def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:

@@ -7,9 +7,9 @@ times the size it needs. `malloc_trim` releases such pages. It exists only in gl
 from __future__ import annotations
 
 import asyncio
-import ctypes
-import os
 from typing import Final
+
+from txndb.platform import heap_trimmer, resident_bytes
 
 TRIM_INTERVAL_S: Final = 20.0
 """A trim may stall the node for a tenth of a second if there is much to release."""
@@ -20,25 +20,16 @@ GROWTH_BYTES: Final = 32 * 1024 * 1024
 RELEASED_BYTES_MIN: Final = 8 * 1024 * 1024
 
 
-def resident_bytes() -> int:
-    """Return the process's resident memory, or 0 if the system does not report it."""
-    try:
-        with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, ValueError):
-        return 0
-
-
 async def trim_heap() -> None:
     """Trim the heap periodically for as long as the node runs."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    trim = heap_trimmer()
     begun = resident_bytes()
     pause_s = TRIM_INTERVAL_S
-    while trim is not None and begun:
+    while trim is not None:
         await asyncio.sleep(pause_s)
         before = resident_bytes()
         if before - begun < GROWTH_BYTES:
             continue
-        await asyncio.to_thread(trim, 0)
+        await asyncio.to_thread(trim)
         found = before - resident_bytes() >= RELEASED_BYTES_MIN
         pause_s = TRIM_INTERVAL_S if found else min(2 * pause_s, TRIM_INTERVAL_MAX_S)

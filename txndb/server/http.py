@@ -8,11 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import re
-import resource
 import socket
-import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
@@ -34,6 +31,7 @@ from txndb.console.markup import asset
 from txndb.console.pages import PAGES, Console, path_of
 from txndb.ids import NodeId
 from txndb.limits import HTTP_CONNECTIONS_MAX
+from txndb.platform import resident_bytes
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin
@@ -90,26 +88,10 @@ class _Collector:
 
 def process_metrics() -> dict[str, float]:
     """This process's memory and processor time."""
-    usage = resource.getrusage(resource.RUSAGE_SELF)
     return {
         "process_resident_memory_bytes": float(resident_bytes()),
-        "process_cpu_seconds_total": usage.ru_utime + usage.ru_stime,
+        "process_cpu_seconds_total": time.process_time(),
     }
-
-
-def resident_bytes() -> int:
-    """Return this process's resident memory, or its peak if the platform does not report the current value."""
-    try:
-        return resident_bytes_of(os.getpid())
-    except OSError:
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return peak if sys.platform == "darwin" else peak * 1024
-
-
-def resident_bytes_of(pid: int) -> int:
-    """Resident memory of any process; `OSError` where the platform has no /proc."""
-    with open(f"/proc/{pid}/statm", "rb") as f:
-        return int(f.read().split()[1]) * resource.getpagesize()
 
 
 def _console_routes(console: Console, local: bool) -> list[Route]:

@@ -35,6 +35,7 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
+from txndb.platform import host_id
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
@@ -42,7 +43,7 @@ from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, e
 from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
-from txndb.server.timesource import host_id, make_time_source
+from txndb.server.timesource import make_time_source
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node

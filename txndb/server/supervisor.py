@@ -31,6 +31,7 @@ import msgspec
 from txndb.cluster.machines import TIER
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError
+from txndb.platform import usable_cores
 from txndb.server.config import ConfigError, Listener, ServerConfig
 from txndb.server.disk.datadir import DataDir, read_addresses, write_atomically
 from txndb.server.disk.machinedir import MachineDir
@@ -43,7 +44,7 @@ from txndb.server.main import (
     run_service,
     stop_at_end_of_input,
 )
-from txndb.server.resources import default_cache_bytes, usable_cores
+from txndb.server.resources import default_cache_bytes
 from txndb.server.worker import Status
 
 BACKLOG: Final = 1024

@@ -15,67 +15,10 @@ It does not compare itself with E: `Clock.within_bound` does. Driven by the cloc
 
 from __future__ import annotations
 
-import ctypes
-import ctypes.util
-import sys
 import time
-from pathlib import Path
-from typing import Final
 
 from txndb.errors import StoreError
-
-UNBOUNDED_US: Final = 1 << 62
-"""The error of a clock that has no known bound."""
-
-_MONOTONIC: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-_STA_UNSYNC: Final = 0x0040
-_STA_NANO: Final = 0x2000
-_TIME_ERROR: Final = 5
-
-
-class _Timeval(ctypes.Structure):
-    _fields_ = [("tv_sec", ctypes.c_long), ("tv_usec", ctypes.c_long)]
-
-
-class _Timex(ctypes.Structure):
-    """`struct timex` of <sys/timex.h>; the tail is reserved space."""
-
-    _fields_ = [
-        ("modes", ctypes.c_uint),
-        ("offset", ctypes.c_long),
-        ("freq", ctypes.c_long),
-        ("maxerror", ctypes.c_long),
-        ("esterror", ctypes.c_long),
-        ("status", ctypes.c_int),
-        ("constant", ctypes.c_long),
-        ("precision", ctypes.c_long),
-        ("tolerance", ctypes.c_long),
-        ("time", _Timeval),
-        ("tick", ctypes.c_long),
-        ("reserved", ctypes.c_long * 32),
-    ]
-
-
-class KernelClock:
-    """Asks the kernel how far its clock may be off."""
-
-    def __init__(self) -> None:
-        self._adjtimex = None
-        if sys.platform == "linux":
-            libc = ctypes.CDLL(ctypes.util.find_library("c") or "libc.so.6", use_errno=True)
-            self._adjtimex = libc.adjtimex
-
-    def error_us(self) -> int:
-        """The kernel's bound, `UNBOUNDED_US` where it is not synchronised or cannot be asked."""
-        if self._adjtimex is None:
-            return UNBOUNDED_US
-        timex = _Timex()
-        state = self._adjtimex(ctypes.byref(timex))
-        if state < 0 or state == _TIME_ERROR or timex.status & _STA_UNSYNC:
-            return UNBOUNDED_US
-        # systemd-timesyncd sets maxerror to 0 when it hands the kernel an offset that is still to be slewed away.
-        unit = 1000 if timex.status & _STA_NANO else 1
-        return int(timex.maxerror + -(-abs(timex.offset) // unit))
+from txndb.platform import UNBOUNDED_US, KernelClock, monotonic_ns
 
 
 class SystemTime:
@@ -91,7 +34,7 @@ class SystemTime:
         return time.time_ns() // 1000
 
     def monotonic_us(self) -> int:
-        return time.clock_gettime_ns(_MONOTONIC) // 1000
+        return monotonic_ns() // 1000
 
     def error_us(self, off_host: bool = False) -> int:
         if self._fixed_us is not None and not (off_host and self._shares_host):
@@ -129,12 +72,3 @@ def make_time_source(spec: str) -> SystemTime:
     if kind == "fixed" and value.isdecimal():
         return SystemTime(int(value), None)
     raise StoreError(f"--clock {spec}: expected auto, kernel or fixed:MICROSECONDS")
-
-
-def host_id() -> str:
-    """Names the host whose clock this process reads: two members with one host id share one clock. Containers of one
-    host share it too; a reboot changes it. Empty where the platform cannot tell."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
-    except OSError:
-        return ""

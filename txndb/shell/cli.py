@@ -6,7 +6,9 @@ from typing import Final
 
 import click
 
+from txndb import __version__
 from txndb.server.cli import COMMANDS as SERVER
+from txndb.server.cli import require_node_platform
 from txndb.server.lazygroup import Commands, LazyGroup
 
 _COMMANDS: Final[Commands] = {
@@ -30,9 +32,12 @@ _COMMANDS: Final[Commands] = {
 @click.group(
     cls=LazyGroup, commands_by_name=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
 )
-@click.version_option(package_name="txndb", prog_name="txndb")
-def main() -> None:
+@click.version_option(__version__, prog_name="txndb")
+@click.pass_context
+def main(context: click.Context) -> None:
     """txndb: a distributed transactional SQL database."""
+    if context.invoked_subcommand in ("sim", "jepsen"):
+        require_node_platform()
 
 
 if __name__ == "__main__":

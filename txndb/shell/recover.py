@@ -14,7 +14,7 @@ import click
 from txndb.encoding.keys import KEY_MAX, decode_table_prefix, encode_int
 from txndb.errors import StoreError, TxndbError
 from txndb.ids import NodeId, physical_us
-from txndb.server.cli import fail
+from txndb.server.cli import fail, require_node_platform
 
 if TYPE_CHECKING:
     from txndb.cluster.quorum_recovery import QuorumRecovery
@@ -58,6 +58,7 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
 @click.option("--yes", is_flag=True, help="Do it; without, only say what would be done.")
 def recover(data: Path, lost: list[int], chosen: list[int], yes: bool) -> None:
     """Recover ranges that have lost their quorum for good. Commits may be missing afterwards."""
+    require_node_platform()
     try:
         asyncio.run(_run(data, [NodeId(one) for one in lost], chosen, yes))
     except TxndbError as error:

@@ -1,4 +1,4 @@
-"""The dialect behind SQLAlchemy's URLs `txndb://…`, and the replay of its transactions. Needs SQLAlchemy 2.1."""
+"""The dialect behind SQLAlchemy's URLs `txndb://…`, and retries of its transactions, for SQLAlchemy 2.0 and 2.1."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ import itertools
 from typing import Any, Self, TypeVar
 
 from sqlalchemy.engine import AdaptedConnection
-from sqlalchemy.util import await_
+from sqlalchemy import util
 
 from txndb import aio
 from txndb.client import Connection, Cursor
@@ -19,6 +19,7 @@ from txndb.client.results import Row
 from txndb.client.waiting import BLOCKING, Steps, finish
 
 T = TypeVar("T")
+await_: Any = getattr(util, "await_", None) or vars(util)["await_only"]  # SQLAlchemy 2.0 has the second name.
 
 
 class PooledCursor(Cursor):

@@ -12,7 +12,6 @@ from typing import Any, Final
 from sqlalchemy import event, pool
 from sqlalchemy.dialects.postgresql.base import PGDialect, PGExecutionContext
 from sqlalchemy.engine import URL, Engine
-from sqlalchemy.util import await_
 
 import txndb
 from txndb.aio.waiting import AsyncioWaiter
@@ -21,7 +20,7 @@ from txndb.client.protocol_session import ProtocolSession, read_arguments
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.sqlalchemy.columntypes import COLUMN_TYPES
-from txndb.sqlalchemy.connections import AwaitingConnection, PooledConnection
+from txndb.sqlalchemy.connections import AwaitingConnection, PooledConnection, await_
 from txndb.sqlalchemy.urls import arguments_of
 
 _JSON_OIDS: Final = (114, 3802)

@@ -24,9 +24,9 @@ def arguments_of(url: URL) -> dict[str, Any]:
     dialing = {name: query.pop(name)[-1] for name in _OF_DIALING if name in query}
     database = query.pop("database", (None,))[-1]
     remote = bool(hosts or url.port)
-    acl_checker = ",".join(hosts) or f":{url.port}"
+    authority = ",".join(hosts) or f":{url.port}"
     return {
-        "target": f"txndb://{acl_checker}?{urlencode(dialing)}" if remote else url.database or None,
+        "target": f"txndb://{authority}?{urlencode(dialing)}" if remote else url.database or None,
         "database": (url.database or database) if remote else database,
         "user": url.username,
         "password": url.password,

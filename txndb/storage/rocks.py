@@ -46,6 +46,7 @@ from rocksdict import (
 from rocksdict import WriteBatch as RocksBatch
 
 from txndb.errors import CorruptionError, StoreError, TxndbError
+from txndb.platform import flush_drive_cache
 from txndb.storage.engine import DELETE, PUT, Reader, WriteBatch
 
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
@@ -200,6 +201,7 @@ class RocksEngine:
             return
         try:
             self._db.flush_wal(True)
+            flush_drive_cache(self._path)
         except Exception as error:  # the binding raises plain Exception
             raise self._poison("a sync", error) from error
         self._synced_writes = max(self._synced_writes, writes)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
-import os
 import re
 import secrets
 import tempfile
@@ -18,6 +17,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from txndb import platform
 from txndb.tls.files import CertificateChain, as_pem
 from txndb.tls.text import FileError
 from txndb.tls.tunnel import NODE_NAME
@@ -110,9 +110,11 @@ def save(directory: Path, files: dict[str, bytes]) -> None:
     """Write each file atomically, because a running node may read it. Only certificates are readable by others."""
     directory.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
-        with tempfile.TemporaryDirectory(dir=directory) as private, open(Path(private, name), "wb") as file:
-            os.fchmod(file.fileno(), 0o644 if name.endswith(".crt") else 0o600)
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-            os.replace(file.name, directory / name)
+        with tempfile.TemporaryDirectory(dir=directory) as private:
+            path = Path(private, name)
+            with path.open("wb") as file:
+                path.chmod(0o644 if name.endswith(".crt") else 0o600)
+                file.write(content)
+                file.flush()
+                platform.sync_file(file.fileno())
+            path.replace(directory / name)

@@ -7,6 +7,7 @@ import stat
 from pathlib import Path
 
 from txndb.errors import StoreError
+from txndb.platform import HAS_FILE_MODES
 
 
 class FileError(StoreError, sqlstate="F0000"):
@@ -19,7 +20,7 @@ def read_bytes(path: Path, *, secret: bool = False) -> bytes:
         mode = path.stat().st_mode
         if not stat.S_ISREG(mode):
             raise FileError(f"{path} is not a file")
-        if secret and mode & stat.S_IRWXO:
+        if secret and HAS_FILE_MODES and mode & stat.S_IRWXO:
             raise FileError(f"{path} is open to every user of this machine: chmod 600 it")
         return path.read_bytes()
     except OSError as error:

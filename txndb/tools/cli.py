@@ -9,7 +9,8 @@ import sys
 
 import click
 
-from txndb.server.cli import fail
+from txndb import platform
+from txndb.server.cli import fail, require_node_platform
 
 
 @click.command()
@@ -38,6 +39,7 @@ def demo(
     regions: bool,
 ) -> None:
     """A cluster of real processes loses its leader under load and keeps every cent."""
+    require_node_platform()
     from txndb.client import Error
     from txndb.cluster.columnar.dispatch import is_installed
     from txndb.errors import TxndbError
@@ -53,7 +55,7 @@ def demo(
         raise click.UsageError(
             f"{stories[0]} begins with three nodes and kills one: leave out --nodes and --no-kill."
         )
-    if regions and sys.platform != "linux":
+    if regions and not platform.LINUX:
         fail("--regions needs Linux, where its proxy can tell which node has opened a connection", 1)
     if analytics and not is_installed():
         fail("--analytics needs columnar copies: pip install 'txndb[columns]'", 1)

@@ -18,13 +18,12 @@ Used where network namespaces are unavailable, by the fixture `txndb_cluster`, a
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
-from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
+from txndb.platform import owns_socket, socket_inode
 from txndb.tools.retryfilter import FailurePlan, RetryFilter
 
 Link = tuple[int, int]
@@ -308,32 +307,3 @@ class _Back(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._front.end()
-
-
-def socket_inode(local_port: int, remote_port: int) -> int:
-    """The inode of the loopback connection between two ports as its owner sees it, from the kernel's tables (Linux); 0
-    if there is none. gRPC's sockets are IPv6 ones even where they speak IPv4."""
-    for table in (Path("/proc/net/tcp"), Path("/proc/net/tcp6")):
-        for line in table.read_text().splitlines()[1:] if table.exists() else ():
-            fields = line.split()
-            ports = [int(address.rpartition(":")[2], 16) for address in fields[1:3]]
-            if ports == [local_port, remote_port]:
-                return int(fields[9])
-    return 0
-
-
-def owns_socket(pid: int, inode: int) -> bool:
-    """Whether a process has the socket open."""
-    wanted = f"socket:[{inode}]"
-    try:
-        with os.scandir(f"/proc/{pid}/fd") as entries:
-            return any(_target(entry.path) == wanted for entry in entries)
-    except OSError:  # it has just ended
-        return False
-
-
-def _target(path: str) -> str:
-    try:
-        return os.readlink(path)
-    except OSError:  # closed meanwhile
-        return ""

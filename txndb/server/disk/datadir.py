@@ -24,7 +24,7 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, StoreError
-from txndb.server.disk.files import sync_directory
+from txndb.platform import sync_directory, sync_file
 
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
@@ -181,7 +181,7 @@ def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
             os.fchmod(f.fileno(), mode)
             f.write(data)
             f.flush()
-            os.fsync(f.fileno())
+            sync_file(f.fileno())
         os.replace(new, path)
     except OSError as e:
         raise StoreError(f"cannot write {path}: {e.strerror}") from None

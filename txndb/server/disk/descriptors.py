@@ -6,7 +6,6 @@ open is limited, and SQL connections get what remains of the process's limit.
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Callable
 from typing import Final
 
@@ -20,6 +19,7 @@ from txndb.limits import (
     UNIDENTIFIED_MAX,
     NodeLimits,
 )
+from txndb.platform import raise_open_files_limit
 
 _ENGINE: Final = 300
 """Tables that RocksDB keeps open (`txndb.storage.rocks`), those it is writing, and its logs."""
@@ -49,11 +49,7 @@ def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
     """Raise the process's soft limit as far as needed and allowed, and return `limits` with as many SQL connections as
     fit. Raise `StoreError` if none fits."""
     wanted = RESERVED + CANCELS_MAX + 2 * limits.connections  # as many again may be logging in
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= wanted + FURTHER_PEERS:
-        return limits
-    files = wanted + FURTHER_PEERS if hard == resource.RLIM_INFINITY else min(wanted + FURTHER_PEERS, hard)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
+    files = raise_open_files_limit(wanted + FURTHER_PEERS)
     connections = min(limits.connections, (files - RESERVED - CANCELS_MAX) // 2)
     if connections < 1:
         raise StoreError(

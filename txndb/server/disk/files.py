@@ -2,8 +2,8 @@
 
 A file keeps one descriptor from `create` or `open` to `close` (rule P1). Errors are the system's `OSError`s.
 
-New files are opened with O_DSYNC, so that a flush is one system call. After each call the worker needs the GIL again,
-and waits up to a switch interval for it while the event loop is busy.
+On Linux, new files are opened with O_DSYNC, so that a flush is one system call. After each call the worker needs the
+GIL again, and waits up to a switch interval for it while the event loop is busy.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ import math
 import os
 import time
 from typing import Final
+
+from txndb.platform import WRITE_THROUGH, sync_data, sync_directory
 
 RESERVE_BYTES_MAX: Final = 1024**3
 """At most this much is reserved for the engine's compactions, because RocksDB rewrites no more at a time."""
@@ -53,7 +55,7 @@ class OsFile:
 
     def fdatasync(self) -> None:
         if not self._writes_through:
-            os.fdatasync(self._fd)
+            sync_data(self._fd)
 
     def close(self) -> None:
         os.close(self._fd)
@@ -76,8 +78,8 @@ class OsDisk:
             sync_directory(os.path.dirname(self._path))
 
     def create(self, name: str) -> OsFile:
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_DSYNC
-        return OsFile(os.open(self._join(name), flags, 0o600), writes_through=True)
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | WRITE_THROUGH
+        return OsFile(os.open(self._join(name), flags, 0o600), writes_through=bool(WRITE_THROUGH))
 
     def open(self, name: str) -> OsFile:
         return OsFile(os.open(self._join(name), os.O_RDWR | os.O_CLOEXEC))
@@ -113,11 +115,3 @@ class OsDisk:
 
     def _join(self, name: str) -> str:
         return os.path.join(self._path, name)
-
-
-def sync_directory(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

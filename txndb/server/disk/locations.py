@@ -17,17 +17,10 @@ from typing import Final, TypeVar
 from urllib.parse import unquote
 
 from txndb.errors import sql_error
+from txndb.platform import sync_directory, sync_file
 
 T = TypeVar("T")
 _CREDENTIALS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 class _Directory:
@@ -48,18 +41,18 @@ class _Directory:
         path = self._path / name
         for missing in reversed([parent for parent in path.parents if not parent.exists()]):
             missing.mkdir(0o700, exist_ok=True)
-            _sync(missing.parent)
+            sync_directory(missing.parent)
         partial = path.with_suffix(".partial")
         try:
             with partial.open("xb") as file:
                 os.fchmod(file.fileno(), 0o600)
                 file.write(data)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             partial.rename(path)
         finally:
             partial.unlink(missing_ok=True)
-        _sync(path.parent)
+        sync_directory(path.parent)
 
 
 class _Bucket:

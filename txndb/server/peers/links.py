@@ -18,11 +18,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import struct
 from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
+from txndb import platform
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.wire.packets import PACKET_BYTES_MAX, PacketReader, encode_packet
 from txndb.errors import ProtocolError
@@ -53,8 +53,6 @@ DEAD_PEER_MS: Final = 3000
 ASK_EVERY_S: Final = 0.1
 UNACKNOWLEDGED_MS: Final = 300
 """A machine that leaves sent data unacknowledged for this long counts as unreachable."""
-_TCP_INFO: Final = struct.Struct("=24xI28xI")
-"""Two fields of Linux's `struct tcp_info`: unacknowledged segments, and milliseconds since the last acknowledgement."""
 _STARTING: Final = "this node is starting and not a member yet"
 """This refusal is transient, so neither side logs it."""
 
@@ -95,27 +93,21 @@ def tune_socket(transport: asyncio.Transport) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
-        ("TCP_KEEPIDLE", 1),
+        (platform.KEEPALIVE_IDLE, 1),
         ("TCP_KEEPINTVL", 1),
         ("TCP_KEEPCNT", 3),
         ("TCP_USER_TIMEOUT", DEAD_PEER_MS),
     ):
-        option = getattr(socket, name, None)
-        if option is not None:
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        platform.set_tcp_option(sock, name, value)
 
 
 def acknowledges(transport: asyncio.Transport) -> bool:
     """Return whether the peer's machine acknowledges sent data; False if the kernel does not report that."""
-    option = getattr(socket, "TCP_INFO", None)
-    if option is None:
-        return False
     try:
-        info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO.size)
-        unacknowledged, silence_ms = _TCP_INFO.unpack(info)
-    except (OSError, struct.error):
+        info = platform.tcp_info(transport.get_extra_info("socket"))
+    except OSError:
         return False
-    return not unacknowledged or silence_ms <= UNACKNOWLEDGED_MS
+    return info is not None and (not info.unacknowledged or info.last_acknowledged_ms <= UNACKNOWLEDGED_MS)
 
 
 class _Outgoing(asyncio.Protocol):

@@ -25,13 +25,13 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from txndb import platform
 from txndb.cluster.wire.envelopes import (
     Chain,
     decode_answer,
@@ -83,7 +83,7 @@ def load_grpc() -> Any:
 
 def listen_address() -> str:
     """Return a private address for the gRPC server behind the node's port. A killed process leaves no file behind."""
-    if sys.platform == "linux":
+    if platform.LINUX:
         return f"unix-abstract:txndb-{os.getpid()}-{secrets.token_hex(8)}"
     return "127.0.0.1:0"
 

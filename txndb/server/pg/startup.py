@@ -6,6 +6,7 @@ import re
 import socket
 from typing import Final
 
+from txndb import platform
 from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.pgwire import backend
 from txndb.server.pg.contract import WireNotice
@@ -42,8 +43,7 @@ def tune_socket(sock: socket.socket | None) -> None:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     keep_probing(sock, unanswered_max=6)
-    if hasattr(socket, "TCP_USER_TIMEOUT"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _UNSENT_MS)
+    platform.set_tcp_option(sock, "TCP_USER_TIMEOUT", _UNSENT_MS)
 
 
 def too_many_clients() -> TxndbError:
