@@ -295,3 +295,22 @@ def test_commits_of_the_extended_protocol_do_not_wait(tenants):
         return tenants.world.loop.time() - began_s
 
     assert tenants.world.finish(tenants.start(write_and_sync())) < 1
+
+
+def test_refused_transactions_do_not_use_up_their_tenants_limit(tenants):
+    tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10", "ALTER ROLE ann SET txndb.max_queue_length = 1")
+
+    async def retry(session):
+        while not tenants.is_stopping:
+            try:
+                for sql in ("BEGIN", READ, READ, "COMMIT"):
+                    await session.execute(sql)
+                tenants.done["ann"] += 1
+            except OverloadedError:
+                await session.execute("ROLLBACK")
+                await asyncio.sleep(0.05)
+
+    for session in tenants.sessions("ann", 10):
+        tenants.start(retry(session))
+    tenants.world.wait(2)
+    assert tenants.rates(3).get("ann", 0) > 3

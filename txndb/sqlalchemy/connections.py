@@ -8,8 +8,8 @@ from __future__ import annotations
 import itertools
 from typing import Any, Self, TypeVar
 
-from sqlalchemy.engine import AdaptedConnection
 from sqlalchemy import util
+from sqlalchemy.engine import AdaptedConnection
 
 from txndb import aio
 from txndb.client import Connection, Cursor

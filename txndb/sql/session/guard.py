@@ -101,7 +101,8 @@ class Guard:
         if not (since_s or goes_on):
             late, self.began_us = None, self._wall_us()
         late = self._end or late
-        must_wait = not (self._scheduler.may_run(self._job.tenant) or ends)
+        is_behind = not self._scheduler.may_run(self._job.tenant)
+        must_wait = is_behind and not ends
         if must_wait and new is not None and late is None:
             must_wait = not self._is_one_of(new, TRANSACTION_CONTROL)
             late = self._refusal(new)
@@ -122,6 +123,10 @@ class Guard:
                 if since_s and bound[0] <= 0:  # this part could finish before the timer fires
                     self.interrupt(bound[1])
         try:
+            if is_behind and not must_wait and not self._has_started():
+                # This is BEGIN, or the ROLLBACK after a refusal. If they were charged, clients that retry would use
+                # up their tenant's share, and none of its statements would run any more.
+                return await work
             return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.withhold(failure)
@@ -153,11 +158,16 @@ class Guard:
             hint="Retry the transaction after a pause, or run fewer statements at once.",
         )
 
+    def _has_started(self) -> bool:
+        """Whether the session holds locks, or its transaction has run a query or DML."""
+        block = self._transactions.current
+        return self._job.holds_locks() or (block is not None and block.started)
+
     def _may_refuse(self, source: Source) -> bool:
         """Whether a statement is the first query or DML of its transaction. Others always wait: a client may send
         BEGIN or SET together with the next statement, which must not run without them."""
         block = self._transactions.current
-        if self._job.holds_locks() or (block is not None and (block.started or block.failed)):
+        if self._has_started() or (block is not None and block.failed):
             return False
         return self._context.services.plans.get(source.text) is not None or self._is_one_of(source, PLANNED)
 
