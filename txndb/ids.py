@@ -22,6 +22,8 @@ AttemptId = NewType("AttemptId", bytes)
 Token = NewType("Token", bytes)
 """Names a lock-table entry: range (8), term (8), counter (8), big-endian; unknown = wounded (rule K1)."""
 
+TIMESTAMP_MAX = Timestamp((1 << 64) - 1)
+"""This is later than every real timestamp. They are unsigned, and last until the year 2112."""
 LOGICAL_BITS = 12
 LOGICAL_MASK = (1 << LOGICAL_BITS) - 1
 

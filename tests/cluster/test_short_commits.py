@@ -12,10 +12,10 @@ from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import index_prefix
 from txndb.errors import KeyExistsError, OutcomeUnknownError, UnavailableError
+from txndb.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.txn import recovery
 from txndb.txn.api import Lock, Txn
-from txndb.txn.coordinator import FOREVER
 from txndb.txn.routing import RangeCache
 
 PREFIX = index_prefix(9_000, 1)
@@ -267,7 +267,7 @@ def test_M8_a_fence_outlives_a_merge() -> None:
     assert world.run(recovery.fence(sender, txn.attempt, [Y], sender.deadline_us())) is None
     merge(world)
     meta = txn.meta  # type: ignore[attr-defined]
-    late = api.Prepare(meta, b"", [], [(Y, b"1")], A, txn.start, False, [Y], [], True, FOREVER)
+    late = api.Prepare(meta, b"", [], [(Y, b"1")], A, txn.start, False, [Y], [], True, TIMESTAMP_MAX)
     assert world.run(sender.send(Y, late, sender.deadline_us())) == api.Wounded("it was aborted by recovery")
 
 

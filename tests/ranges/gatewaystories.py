@@ -13,10 +13,9 @@ from typing import Protocol, TypeVar
 
 from tests.ranges.lockscript import make_txn
 from txndb.clock import Clock
-from txndb.ids import AttemptId, Timestamp
+from txndb.ids import TIMESTAMP_MAX, AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.txn.recovery import SpanPair, flatten, unflatten
 
@@ -203,7 +202,7 @@ class Writer(Transaction):
             self.anchor,
             self._candidate(),
             Timestamp(0),
-            NEWEST,
+            TIMESTAMP_MAX,
         )
         ambiguous = False
         while True:

@@ -35,10 +35,9 @@ from tests.ranges.gatewaystories import (
 )
 from tests.ranges.rangescript import RangeScript, ScriptRange, format_response, format_stamp
 from txndb.errors import TxndbError
-from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp
+from txndb.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api, keys
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import EntryState, LockEntry
 from txndb.storage import mvcc
@@ -365,7 +364,7 @@ class LeaseholderWorld(RangeScript):
 
     def _versions_of(self, key: bytes) -> list[tuple[Timestamp, bytes | None]]:
         found = []
-        value, at = mvcc.get(self.engine, key, NEWEST)
+        value, at = mvcc.get(self.engine, key, TIMESTAMP_MAX)
         while at:
             found.append((Timestamp(at), value))
             value, at = mvcc.get(self.engine, key, at - 1)

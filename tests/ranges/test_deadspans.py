@@ -10,9 +10,8 @@ import pytest
 from tests.goldenlib import parse_command
 from tests.ranges.lockscript import make_txn
 from tests.ranges.rangescript import RangeScript, stamp
-from txndb.ids import Timestamp
+from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
-from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.reading import DEAD_PAIRS_MIN
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
@@ -41,16 +40,16 @@ def test_the_head_of_a_queue_is_found_at_once_when_many_jobs_are_done() -> None:
         write(script, b"k%06d" % number, b"job", stamp(3))
     holder = script.at.leaseholder
     head = api.Scan(make_txn("A", 1), b"", b"a", b"z", 1, 1, False, b"", 0)
-    first = holder._reader.page(head, NEWEST)
+    first = holder._reader.page(head, TIMESTAMP_MAX)
     assert first.rows == [(b"k900000", b"job")]
     (span,) = script.at.state.dead.spans
     assert (span.start, span.end) == (b"a", b"k900000")
     assert mvcc.scan(script.engine, span.end, head.end, limit=1).examined == 1
-    assert holder._reader.page(head, NEWEST) == first
+    assert holder._reader.page(head, TIMESTAMP_MAX) == first
     write(script, b"k900000", None, stamp(4))
-    assert holder._reader.page(head, NEWEST).rows == [(b"k900001", b"job")]
+    assert holder._reader.page(head, TIMESTAMP_MAX).rows == [(b"k900001", b"job")]
     write(script, b"k000007", b"again", stamp(5))
-    assert holder._reader.page(head, NEWEST).rows == [(b"k000007", b"again")]
+    assert holder._reader.page(head, TIMESTAMP_MAX).rows == [(b"k000007", b"again")]
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -66,7 +65,7 @@ def test_pages_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytes
             write(script, rng.choice(keys), b"v%d" % now if rng.random() < 0.3 else None, stamp(now))
             continue
         low, high = sorted(rng.sample([b"a", *keys, b"z"], 2))
-        at = rng.choice((NEWEST, stamp(now), stamp(rng.randrange(1, now + 1))))
+        at = rng.choice((TIMESTAMP_MAX, stamp(now), stamp(rng.randrange(1, now + 1))))
         limit, reverse = rng.randrange(1, 6), rng.random() < 0.2
         passed += state.dead.at(low, at) is not None and not reverse
         page = holder._reader.page(api.SnapshotScan(at, low, high, limit, reverse, b""), at)

@@ -12,9 +12,8 @@ from tests.ranges.rangescript import stamp
 from tests.ranges.test_deadspans import begun, write
 from txndb.encoding.columns import ColumnSpec, column_reader
 from txndb.encoding.rows import join_rows, pack_row
-from txndb.ids import Timestamp
+from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
-from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.pages import PageCache, PageLru
 from txndb.storage import mvcc
 
@@ -46,7 +45,7 @@ def test_reductions_are_those_of_a_walk_over_everything(seed: int, monkeypatch: 
             write(script, rng.choice(keys), b"v%d," % now if rng.random() < 0.7 else None, stamp(now))
             continue
         low, high = (b"a", b"z") if rng.random() < 0.5 else sorted(rng.sample([b"a", *keys, b"z"], 2))
-        at = rng.choice((NEWEST, stamp(now), stamp(rng.randrange(1, now + 1))))
+        at = rng.choice((TIMESTAMP_MAX, stamp(now), stamp(rng.randrange(1, now + 1))))
         plain = mvcc.scan(script.engine, low, high, at)
         found, newest = b"", 0
         while low:

@@ -11,9 +11,10 @@ from tests.goldenlib import parse_command
 from tests.ranges import rangescript
 from tests.ranges.lockscript import make_txn
 from tests.ranges.rangescript import RangeScript, stamp
+from txndb.ids import TIMESTAMP_MAX
 from txndb.limits import ANSWER_BYTES_MAX, GET_KEYS_MAX, ROW_BYTES_MAX
 from txndb.ranges import api
-from txndb.ranges.leaseholder import NEWEST, REDISPATCH_US_MAX
+from txndb.ranges.leaseholder import REDISPATCH_US_MAX
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
@@ -118,4 +119,4 @@ def test_a_run_of_keys_is_read_as_each_of_them_would_be(seed: int) -> None:
                 mvcc.put(batch, key, stamp(at), rng.randbytes(3))
     script.engine.write(batch)
     holder = script.at.leaseholder
-    assert holder._reader.gather_run(keys, NEWEST) == holder._reader.gather(keys, NEWEST)
+    assert holder._reader.gather_run(keys, TIMESTAMP_MAX) == holder._reader.gather(keys, TIMESTAMP_MAX)

@@ -13,7 +13,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from txndb.encoding.keys import TIMESTAMP_MAX, data_span
+from txndb.encoding.keys import data_span
+from txndb.ids import TIMESTAMP_MAX
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.memory import MemoryEngine

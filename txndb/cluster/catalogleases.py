@@ -54,9 +54,9 @@ from txndb.errors import (
     SnapshotTooOldError,
     UnavailableError,
 )
-from txndb.ids import NodeId, Timestamp, make_timestamp, physical_us
+from txndb.ids import TIMESTAMP_MAX, NodeId, Timestamp, make_timestamp, physical_us
 from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_GIVE_UP_S
-from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, CatalogLoader, DirectLeases
+from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases
 from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, log_changes, raise_version
@@ -150,7 +150,7 @@ class HeldLease:
         self.users: dict[UserLease, None] = {}
         """The read-write transactions that use the lease. Snapshots are tracked only by their timestamps (D4)."""
         self.ended: dict[LookupKey, Timestamp] = {}
-        """The last usable timestamp of each object that DDL is changing or has changed. It is `ANY_TIME_MAX` while a
+        """The last usable timestamp of each object that DDL is changing or has changed. It is `TIMESTAMP_MAX` while a
         DDL waits for the remaining users, when no new users are admitted (D9)."""
 
 
@@ -161,7 +161,7 @@ class UserLease(CatalogLease):
     __slots__ = ("age", "earlier", "held", "leases")
 
     def __init__(self, leases: NodeLeases, held: HeldLease, age: Age | None) -> None:
-        super().__init__(held.catalog, held.catalog.version, held.not_before, ANY_TIME_MAX)
+        super().__init__(held.catalog, held.catalog.version, held.not_before, TIMESTAMP_MAX)
         self.leases = leases
         self.held = held
         self.age = age
@@ -175,7 +175,7 @@ class UserLease(CatalogLease):
 
     def _used_until(self, held: HeldLease) -> Timestamp:
         ends = [end for use, end in held.ended.items() if self.uses((use,))]
-        return min(held.not_after, min(ends, default=ANY_TIME_MAX))
+        return min(held.not_after, min(ends, default=TIMESTAMP_MAX))
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
         """Return whether the read set contains any of these keys."""
@@ -190,7 +190,7 @@ class UserLease(CatalogLease):
         if self.age is None:
             latest = self.leases.latest()
             return all(ended.get(use, latest) >= latest for use in uses)
-        return all(use not in ended or (ended[use] == ANY_TIME_MAX and self.uses((use,))) for use in uses)
+        return all(use not in ended or (ended[use] == TIMESTAMP_MAX and self.uses((use,))) for use in uses)
 
     def is_newest(self) -> bool:
         return not self.held.ended
@@ -554,7 +554,7 @@ class NodeLeases:
             if found is not None and found[0] == sender and not found[1].done():
                 older = isinstance(message, InUseReply) and message.older
                 used_ts = message.used_ts if isinstance(message, LeasesReturned) else Timestamp(0)
-                found[1].set_result(ANY_TIME_MAX if older else used_ts)
+                found[1].set_result(TIMESTAMP_MAX if older else used_ts)
 
     def _on_change(self, sender: NodeId, message: ChangeNotice) -> None:
         if message.incarnation != self._node.incarnation:
@@ -615,9 +615,9 @@ class NodeLeases:
         """Serve the last step of a DDL that holds the version row. Its changed objects get no new users, and after the
         last user has ended they are unusable at any later timestamp. Other objects are unaffected (D9)."""
         for use in uses:
-            known, end = self._changing.get(use, (0, ANY_TIME_MAX))
+            known, end = self._changing.get(use, (0, TIMESTAMP_MAX))
             self._changing[use] = (max(known, number), end)
-        self._end_for(number, uses, ANY_TIME_MAX)
+        self._end_for(number, uses, TIMESTAMP_MAX)
         used_ts = await self._unused(number, age, ddl, uses)
         for use in uses:
             if use in self._changing:
@@ -631,7 +631,7 @@ class NodeLeases:
     def _end_for(self, number: int, uses: frozenset[LookupKey], at: Timestamp) -> None:
         for lease in self._leases(number):
             for use in uses:
-                lease.ended[use] = min(lease.ended.get(use, ANY_TIME_MAX), at)
+                lease.ended[use] = min(lease.ended.get(use, TIMESTAMP_MAX), at)
 
     def _leases(self, number: int) -> list[HeldLease]:
         """Return the leases up to `number` that may still be in use."""
@@ -747,7 +747,7 @@ class NodeLeases:
         for lease in self._leases(NUMBER_MAX):
             if lease.catalog.version < newest.version:
                 for use in write_set(lease.catalog, newest):
-                    end = min(lease.not_after, lease.ended.get(use, ANY_TIME_MAX))
+                    end = min(lease.not_after, lease.ended.get(use, TIMESTAMP_MAX))
                     if end >= at:
                         raise InternalError(
                             f"catalog leases, invariant 7: {use} of version {lease.catalog.version} may be used "

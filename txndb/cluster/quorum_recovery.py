@@ -19,12 +19,11 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.encoding.keys import META, META_END
 from txndb.errors import StoreError
-from txndb.ids import NodeId, RangeId, Timestamp
+from txndb.ids import TIMESTAMP_MAX, NodeId, RangeId, Timestamp
 from txndb.limits import APPLY_BYTES_MAX
 from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config
 from txndb.ranges.descriptor import RangeDescriptor, node_of
-from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.state import RangeState, Verdict
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, encode_counter
 from txndb.storage import mvcc
@@ -134,7 +133,9 @@ class QuorumRecovery:
         found: list[RangeDescriptor] = []
         start: bytes | None = META
         while start is not None:
-            page = mvcc.scan(self._engine, start, META_END, NEWEST, limit=1000, bytes_max=APPLY_BYTES_MAX)
+            page = mvcc.scan(
+                self._engine, start, META_END, TIMESTAMP_MAX, limit=1000, bytes_max=APPLY_BYTES_MAX
+            )
             found += [decode_descriptor(row) for _, row in page.rows]
             start = page.resume_key
         return found

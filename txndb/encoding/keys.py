@@ -42,6 +42,7 @@ from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from txndb.encoding.generated import define
+from txndb.ids import TIMESTAMP_MAX
 
 KINDS: Final = ("bool", "int", "float", "decimal", "str", "bytes", "uuid")
 
@@ -62,8 +63,6 @@ TABLES: Final = b"\x10"
 KEY_MIN: Final = b""
 KEY_MAX: Final = b"\xff"
 """Above every user key: the end of the last range."""
-
-TIMESTAMP_MAX: Final = (1 << 64) - 1
 
 NULL_BYTE: Final = 0xF0
 NULL: Final = b"\xf0"

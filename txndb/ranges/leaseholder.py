@@ -30,7 +30,7 @@ import msgspec
 from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META, META_END
 from txndb.errors import InternalError, SqlError, TxndbError, UnavailableError
-from txndb.ids import AttemptId, ReplicaId, Timestamp, make_timestamp
+from txndb.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp, make_timestamp
 from txndb.limits import (
     FUTURE_US_MAX,
     GET_KEYS_MAX,
@@ -80,7 +80,6 @@ from txndb.storage import mvcc
 
 __all__ = ["Handle", "Handover", "Leadership", "Leaseholder", "Matcher"]
 
-NEWEST: Final = Timestamp((1 << 63) - 1)
 LEASE_POLL_US: Final = 50_000
 REDISPATCH_US_MAX: Final = 20_000
 PARTS_DIVIDED_MAX: Final = 8
@@ -628,7 +627,7 @@ class Leaseholder:
                 return None
         if not request.want_values:  # for a write: its bound will be above all versions here (M3, T4)
             return api.Values(entry.token, [], Timestamp(0), (), entry.waited)
-        found = gather(request.keys, NEWEST)
+        found = gather(request.keys, TIMESTAMP_MAX)
         return api.ANSWER_TOO_LARGE if found is None else api.Values(entry.token, *found, (), entry.waited)
 
     def _get_skip_locked(self, request: api.Get, entry: LockEntry, handle: Handle) -> api.Response | None:
@@ -644,7 +643,7 @@ class Leaseholder:
             locks.take(entry, free, mode)
         elif not self._acquire(entry, [(key, None, mode) for key in free], handle, request):
             return None
-        found = self._reader.gather(free, NEWEST)
+        found = self._reader.gather(free, TIMESTAMP_MAX)
         if found is None:
             return api.ANSWER_TOO_LARGE
         values = dict(zip(free, found[0], strict=True))
@@ -686,7 +685,7 @@ class Leaseholder:
         entry = self._open(request.txn, request.token, request.no_wound)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.start)
-        page = self._reader.page(request, NEWEST)
+        page = self._reader.page(request, TIMESTAMP_MAX)
         # The page is read first, so that only what it covers is locked; granted within this step, it still holds.
         start, end = page.covered(request.start, request.end, request.reverse)
         items = self._items_of_page(start, end, page, request.mode)

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import data_span
 from txndb.errors import InternalError
-from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
+from txndb.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import KIND_CONFIG, Config, Entry
 from txndb.ranges import keys
 from txndb.ranges.api import ABORTED, COMMITTED, Settlement, TxnMeta, Write
@@ -80,8 +80,9 @@ _key_of = itemgetter(0)
 WRITTEN_APART_MAX = 64
 """A write of more keys than this invalidates the caches for the whole span around them, not key by key."""
 
-UNBOUNDED = Timestamp((1 << 63) - 1)
-"""The bound of writes that are staged: no reader waits for them."""
+UNBOUNDED = TIMESTAMP_MAX
+"""The bound of writes that are staged: no reader waits for them. Records from before cluster version 9 have
+2^63 - 1, which means the same until 2041, and afterwards only makes readers wait."""
 
 
 class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

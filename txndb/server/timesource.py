@@ -18,6 +18,7 @@ from __future__ import annotations
 import time
 
 from txndb.errors import StoreError
+from txndb.ids import TIMESTAMP_MAX, physical_us
 from txndb.platform import UNBOUNDED_US, KernelClock, monotonic_ns
 
 
@@ -58,6 +59,11 @@ class AutoTime(SystemTime):
 
 def make_time_source(spec: str) -> SystemTime:
     """Build the source that `--clock` names: `auto`, `kernel` or `fixed:MICROSECONDS`."""
+    if time.time_ns() // 1000 >= physical_us(TIMESTAMP_MAX):
+        raise StoreError(
+            f"this machine's clock says {time.strftime('%Y-%m-%d')}, and timestamps end in the year 2112",
+            hint="Correct the clock.",
+        )
     if spec == "auto":
         return AutoTime()
     if spec == "kernel":

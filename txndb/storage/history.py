@@ -6,7 +6,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.encoding.keys import TIMESTAMP_MAX, data_key, data_span
+from txndb.encoding.keys import data_key, data_span
+from txndb.ids import TIMESTAMP_MAX
 from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.storage.engine import Reader
 from txndb.storage.mvcc import WALK_MAX, decode_value, user_key

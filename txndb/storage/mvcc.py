@@ -24,9 +24,10 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.columns import DecodedColumns
-from txndb.encoding.keys import DATA, TIMESTAMP_MAX, data_key, data_span
+from txndb.encoding.keys import DATA, data_key, data_span
 from txndb.encoding.rows import join_rows
 from txndb.errors import CorruptionError
+from txndb.ids import TIMESTAMP_MAX
 from txndb.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
 from txndb.storage.engine import PUT, Engine, Op, Reader, WriteBatch
 

@@ -36,7 +36,7 @@ from txndb.errors import (
     TxndbError,
     UnavailableError,
 )
-from txndb.ids import Timestamp, Token, make_attempt_id
+from txndb.ids import TIMESTAMP_MAX, Timestamp, Token, make_attempt_id
 from txndb.limits import CHECKED_LOCKS_MAX, DEADLOCK_TIMEOUT_US, GET_KEYS_MAX, LOCKED_SPANS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -62,7 +62,6 @@ ENDING_S: Final = 0.2
 BATCH_WAIT_US: Final = 20_000
 """How long a READ COMMITTED transaction waits for several keys to be free at once. Then it locks them in halves: other
 transactions do not queue behind it, so that moment may never come."""
-FOREVER = Timestamp((1 << 63) - 1)
 BACKGROUND_TIMEOUT_US = 600_000_000
 
 Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.Response]]
@@ -493,7 +492,7 @@ class Transaction(Reads, Upgrading):
     @property
     def not_after(self) -> Timestamp:
         """The highest timestamp it may commit at."""
-        return FOREVER if self._validity is None else self._validity.not_after
+        return TIMESTAMP_MAX if self._validity is None else self._validity.not_after
 
     def lift_lease_deadline(self, not_before: Timestamp) -> None:
         """Let a DDL, which holds the catalog exclusively, commit beyond its own lease (D2). Only `not_before`

@@ -6,8 +6,8 @@ from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.encoding.keys import META, META_END
+from txndb.ids import TIMESTAMP_MAX
 from txndb.ranges import api
-from txndb.ranges.leaseholder import NEWEST
 from txndb.sim.options import SHORT_LOGS
 from txndb.storage import mvcc
 
@@ -35,7 +35,7 @@ def test_only_boundaries_that_nobody_wants_go_wherever_the_replicas_are():
     world.must_be_sound()
     assert [row[1] for row in world.sql("SHOW RANGES FROM TABLE t")] == [None, "/t/t_pkey/50"]
     engine = world.node(world.holders()[0][0]).engine
-    assert len(mvcc.scan(engine, META, META_END, NEWEST, limit=9, bytes_max=9999).rows) == 2
+    assert len(mvcc.scan(engine, META, META_END, TIMESTAMP_MAX, limit=9, bytes_max=9999).rows) == 2
 
 
 def test_G14_a_frozen_range_thaws_when_its_leader_dies(monkeypatch):

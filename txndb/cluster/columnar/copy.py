@@ -20,9 +20,9 @@ from itertools import groupby
 from typing import Any, Final
 
 from txndb.cluster.columnar.workers import DuckWorkers
-from txndb.encoding.keys import TIMESTAMP_MAX, data_span
+from txndb.encoding.keys import data_span
 from txndb.errors import ColumnarError
-from txndb.ids import Timestamp
+from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedTable
 from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Engine, Op
 from txndb.storage.mvcc import WALK_MAX, decode_value

@@ -8,9 +8,8 @@ from typing import Final
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors
 from txndb.errors import OutcomeUnknownError, RetryError, UnavailableError
-from txndb.ids import RangeId
+from txndb.ids import TIMESTAMP_MAX, RangeId
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.leaseholder import NEWEST
 from txndb.storage import mvcc
 from txndb.txn.api import Lock, Txn
 from txndb.txn.routing import decode_descriptor, encode_descriptor, meta_key
@@ -33,7 +32,7 @@ class RangeIndex:
         for peer in self._node.live_peers:
             self._node.send(peer, Descriptors([descriptor]))
         # A local replica of the index can show, without a transaction, that there is nothing to write.
-        row, _ = mvcc.get(self._node.engine, meta_key(descriptor.end), NEWEST)
+        row, _ = mvcc.get(self._node.engine, meta_key(descriptor.end), TIMESTAMP_MAX)
         if row is None or _is_older(row, descriptor):
             self.due[descriptor.range_id] = descriptor
 

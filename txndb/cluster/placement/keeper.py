@@ -18,8 +18,7 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import CLUSTER, store_key
 from txndb.errors import sql_error
-from txndb.ids import NodeId
-from txndb.ranges.leaseholder import NEWEST
+from txndb.ids import TIMESTAMP_MAX, NodeId
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.versions import Since
@@ -64,7 +63,7 @@ class PolicyKeeper:
 
     def on_time(self) -> None:
         """Read the local replica of the row: the node that changed it may have died before it announced that."""
-        row, _ = mvcc.get(self._node.engine, ROW_KEY, NEWEST)
+        row, _ = mvcc.get(self._node.engine, ROW_KEY, TIMESTAMP_MAX)
         if row is not None and row != self._row:
             self._row = row
             self.learn(decode_policy(row))

@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from txndb.cluster.catalogleases import HeldLease, LeaseRow, NodeLeases, UserLease
-from txndb.ids import NodeId, Timestamp
+from txndb.ids import TIMESTAMP_MAX, NodeId, Timestamp
 from txndb.sim.broken.variants import Variant
-from txndb.sql.catalog.leases import ANY_TIME_MAX
 from txndb.sql.session.block import Block
 from txndb.txn.coordinator import Transaction
 
@@ -57,7 +56,7 @@ def _join_as_it_is(self: NodeLeases, age: Any) -> Any:
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
-    "D1": [Variant(UserLease, "not_after", property(lambda self: ANY_TIME_MAX))],
+    "D1": [Variant(UserLease, "not_after", property(lambda self: TIMESTAMP_MAX))],
     "D2": [
         Variant(NodeLeases, "_wait_for_older", _wait_for_nobody),
         Variant(NodeLeases, "_is_blocked", lambda self, number, age, ddl, uses=None: False),

@@ -7,9 +7,9 @@ from typing import Any, Final
 import msgspec
 
 from txndb.clock import Clock
-from txndb.ids import Timestamp
+from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
-from txndb.ranges.leaseholder import NEWEST, Leaseholder
+from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
 from txndb.ranges.locks import LockEntry, LockTable, Waiter
 from txndb.ranges.replica import Replica
@@ -51,7 +51,7 @@ def _validate_without_looking(self: Leaseholder, request: api.Validate, handle: 
 
 def _prepare_at_any_time(self: Leaseholder, request: api.Prepare, handle: Any) -> Any:
     """M8: the prepare of a parallel commit may fix its bound after the end of the catalog lease."""
-    return _on_prepare(self, msgspec.structs.replace(request, not_after=NEWEST), handle)
+    return _on_prepare(self, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
 
 
 def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
 from txndb.errors import RetryError
-from txndb.ids import Timestamp
+from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, raise_version, read_version
@@ -23,7 +23,6 @@ from txndb.txn.api import ReadView, Txn
 Age = tuple[Timestamp, bytes]
 
 ANY_TIME_MIN = Timestamp(0)
-ANY_TIME_MAX = Timestamp(2**63 - 1)
 
 
 class CatalogOutdatedError(RetryError):
@@ -45,7 +44,7 @@ class CatalogLease:
         catalog: Catalog,
         version: int,
         not_before: Timestamp = ANY_TIME_MIN,
-        not_after: Timestamp = ANY_TIME_MAX,
+        not_after: Timestamp = TIMESTAMP_MAX,
     ) -> None:
         self.catalog = catalog
         self.version = version

@@ -1,0 +1,27 @@
+"""Timestamps pass 2^63 in May 2041, and end at 2^64 in 2112."""
+
+import pytest
+
+from txndb.errors import StoreError
+from txndb.ids import LOGICAL_BITS
+from txndb.server.timesource import make_time_source
+from txndb.sim import world
+from txndb.sim.machine import clocks
+from txndb.sim.operators import backups, pastreader
+from txndb.sim.run import Request, run_seed
+
+MAY_2041_US = 1 << 63 - LOGICAL_BITS
+
+
+@pytest.mark.parametrize("seed, workload, before_us", [(1, "bank", 2_500_000), (2, "ddl", -(10**15))])
+def test_a_cluster_runs_across_and_after_may_2041(monkeypatch, seed, workload, before_us):
+    for module in (clocks, backups, pastreader, world):
+        monkeypatch.setattr(module, "EPOCH_US", MAY_2041_US - before_us)
+    report, story = run_seed(Request(faults="database", workload=workload, nodes=3, seconds=2.5), seed)
+    assert report.ok, story
+
+
+def test_a_clock_beyond_the_last_timestamp_is_refused(monkeypatch):
+    monkeypatch.setattr("time.time_ns", lambda: 2 * MAY_2041_US * 1000)
+    with pytest.raises(StoreError, match="the year 2112"):
+        make_time_source("auto")
