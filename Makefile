@@ -6,6 +6,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt
 SEED ?= 1
 MINUTES ?= 10
 EXAMPLES ?= 2000
@@ -20,16 +21,25 @@ PYTEST_ARGS ?= -n 2 --dist worksteal
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test check golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test sqlalchemy-2.0 check golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
-$(STAMP): pyproject.toml constraints.txt
-	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[dev]'
-	touch $@
+$(BIN)/pip:
+	$(PYTHON) -m venv $(VENV)
 
-demo: $(STAMP)
+$(STAMP): pyproject.toml constraints.txt | $(BIN)/pip
+	$(INSTALL) -e '.[dev]'
+	touch $@ $(BIN)/txndb
+
+# The demo needs txndb and its dependencies, but none of the tools for development.
+$(BIN)/txndb: pyproject.toml constraints.txt | $(BIN)/pip
+	$(INSTALL) -e .
+
+demo: $(BIN)/txndb
 	$(BIN)/txndb demo $(DEMO_ARGS)
+
+docs: $(STAMP)
+	$(BIN)/mkdocs build --strict
 
 test: $(STAMP)
 	$(BIN)/python -m pytest $(PYTEST_ARGS)
@@ -40,6 +50,10 @@ check: $(STAMP)
 	$(BIN)/mypy
 	PYTHONPATH=. $(BIN)/lint-imports --config importlinter.toml
 	$(BIN)/python -m pytest -q -p no:randomly tests/tidy
+
+sqlalchemy-2.0: $(STAMP)
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ SQLAlchemy==2.0.30
+	PYTHONPATH=$(VENV)/$@ $(BIN)/python -m pytest -q tests/client/test_sqlalchemy.py
 
 golden: $(STAMP)
 	TXNDB_REWRITE_GOLDEN=1 $(BIN)/python -m pytest -q -p no:randomly tests -k golden
@@ -80,4 +94,4 @@ ledger: $(STAMP)
 	$(BIN)/python bench/ledger.py $(LEDGER_ARGS)
 
 clean:
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build *.egg-info
+	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build site *.egg-info

@@ -27,12 +27,12 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from importlib import metadata
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from txndb import __version__
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.platform import host_id
@@ -338,7 +338,7 @@ class NodeProcess:
         cluster_id = status.get("cluster_id", "")
         return ReadyInfo(
             pid=os.getpid(),
-            version=metadata.version("txndb"),
+            version=__version__,
             node=int(status.get("node", 0)),
             cluster_id=cluster_id.hex() if isinstance(cluster_id, bytes) else str(cluster_id),
             sql_url=f"postgresql://root@{sql}/defaultdb",

@@ -43,6 +43,21 @@ class _Float(types.Float[Any]):
         return _as_asked(self)
 
 
+class _AlreadyParsed:
+    """The driver parses JSON itself, with the engine's `json_deserializer`."""
+
+    def result_processor(self, dialect: Dialect, coltype: object) -> Any:
+        return None
+
+
+class _Json(_AlreadyParsed, postgresql.JSON):
+    """The implementation of JSON."""
+
+
+class _Jsonb(_AlreadyParsed, postgresql.JSONB):
+    """The implementation of JSONB."""
+
+
 def _to_driver(value: Any) -> Any:
     if isinstance(value, postgresql.Range):
         return Range(value.lower, value.upper, value.bounds, value.empty)
@@ -96,6 +111,8 @@ COLUMN_TYPES: Final[dict[Any, Any]] = {
     types.Interval: _cast_when_bound(postgresql.INTERVAL),
     types.Numeric: _Numeric,
     types.Float: _Float,
+    types.JSON: _Json,
+    postgresql.JSONB: _Jsonb,
     postgresql.CITEXT: postgresql.CITEXT,  # As a String it would be compared case-sensitively.
     ranges.AbstractSingleRange: _Range,
     ranges.AbstractMultiRange: _Multirange,
