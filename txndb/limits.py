@@ -1,6 +1,6 @@
 """Every limit in the system, with its unit in its name. All layers take their limits from here.
 
-`NodeLimits` holds those that an operator can set per node. `docs/guides/operating.md` lists the error for each exceeded
+`NodeLimits` holds those that an operator can set per node. `docs/reference/limits.md` lists the error for each exceeded
 limit.
 """
 

@@ -1,4 +1,4 @@
-"""The bounds of a node: how they are given, and what each answers when it is exceeded (`docs/guides/operating.md`)."""
+"""The bounds of a node: how they are given, and what each answers when it is exceeded (`docs/reference/limits.md`)."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
 MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
 """A text that is no date or time is often wrong in its format, in a field and in its zone at once."""
 
-# All that is excluded from the comparison. docs/reference/sql.md states these differences. The patterns are matched
+# All that is excluded from the comparison. docs/reference/differences.md states them. The patterns are matched
 # against the statement's first word, the SQLSTATE and the message of one server's error.
 FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
 STABLE_IN_POSTGRES: Final = "PostgreSQL marks a function STABLE that is immutable in txndb"
