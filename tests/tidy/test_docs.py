@@ -1,7 +1,7 @@
 """The documentation names code that exists: links, paths, and names of modules, classes and functions.
 
 What is checked, in README.md, docs/ and the other Markdown files of the repository, outside fenced blocks:
-    [text](path)              the file exists; a #fragment is a heading of it
+    [text](path)              the file exists; a #fragment is a heading of it (checked in fenced blocks too)
     [`Class.method`](x.py)    the name is defined in x.py (`name`, `Class.name`, `x.name`; inherited members count)
     `txndb/a/b.py`            paths below the repository's directories exist (a trailing / or * is a directory's)
     `txndb.a.b.name`          modules, and names in them; or a setting
@@ -22,6 +22,7 @@ TOPS = ("txndb", "tests", "docs", "bench", "sql", "cluster", ".ci")
 SUFFIXES = {"py", "md", "toml", "txt", "lark", "tables", "slt", "sql", "log", "json", "yaml", "env"}
 FENCE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\]]*\])*)\]\(([^)\s]+)\)")
+TARGET = re.compile(r"\]\(([^)\s]+)")
 CODE = re.compile(r"`([^`\n]+)`")
 PATH = re.compile(rf"(?:{'|'.join(re.escape(t) for t in TOPS)})(?:/[\w.-]+)*/?")
 DOTTED = re.compile(r"[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+")
@@ -31,7 +32,7 @@ Names = dict[str, set[str]]
 
 
 def documents() -> list[Path]:
-    found = [ROOT / "README.md"]
+    found = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
     for top in TOPS:
         found += sorted((ROOT / top).rglob("*.md"))
     return found
@@ -167,7 +168,7 @@ def path_exists(token: str) -> bool:
 def test_links_lead_somewhere() -> None:
     broken = []
     for page in documents():
-        for _, target in LINK.findall(prose(page)):
+        for target in TARGET.findall(page.read_text("utf-8")):
             if "://" in target or target.startswith("mailto:"):
                 continue
             file, _, fragment = target.partition("#")

@@ -55,6 +55,7 @@ def texts() -> list[Path]:
         "sql",
         "cluster",
         "README.md",
+        "CONTRIBUTING.md",
         "Makefile",
         "pyproject.toml",
         ".ci",
@@ -167,12 +168,3 @@ def test_tests_do_not_sleep() -> None:
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep":
                 sleepers.append(f"{name(path)}:{node.lineno}")
     assert sleepers == []
-
-
-def test_links_in_the_documentation_lead_somewhere() -> None:
-    broken = []
-    for path in [ROOT / "README.md", *(p for p in files("docs") if p.suffix == ".md")]:
-        for target in re.findall(r"\]\(([^)#\s]+)[^)]*\)", path.read_text("utf-8")):
-            if "://" not in target and not (path.parent / target).exists():
-                broken.append(f"{name(path)}: {target}")
-    assert broken == []

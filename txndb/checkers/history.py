@@ -1,6 +1,6 @@
 """The history of a run: the clients' requests and their results, in order of virtual time.
 
-Operations come in pairs, in the form Jepsen made common (and `docs/development/checking-histories.md` explains):
+Operations come in pairs, in the form Jepsen made common (and `docs/development/workloads-and-checkers.md` explains):
 `invoke`, then `ok` (it happened, with its result), `fail` (it certainly did not happen) or `info` (nobody knows). After
 an `info` the process number is never used again, for the operation may still take effect at any later time.
 """

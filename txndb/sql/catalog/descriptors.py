@@ -1,7 +1,8 @@
 """Descriptors: what the catalog stores about each object, one msgspec value a row.
 
 All objects take their id from one counter, so an id is also the object's oid in pg_catalog. A change writes a new
-descriptor under the same id; nothing else refers to a descriptor by value.
+descriptor under the same id. Other objects refer to it by that id. As exceptions, a column holds a copy of its
+collation and of its composite type's attributes, so that a table's descriptor alone determines how rows are stored.
 
 Invariants:
 1. A column's `position` is its place in the stored row array; it is never reused, not even after DROP COLUMN (rule D8).

@@ -1,7 +1,6 @@
 """Functions that read the catalog: pg_get_indexdef, format_type, *_is_visible, has_*_privilege, …
 
-Each takes the session's `CatalogContext` first. Size functions return NULL rather than a guess, because the data is
-spread over ranges.
+Each takes the session's `CatalogContext` first.
 """
 
 from __future__ import annotations

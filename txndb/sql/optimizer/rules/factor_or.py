@@ -2,8 +2,6 @@
 index.
 
 SELECT e.name FROM emp e, dept d WHERE (e.dept = d.id AND d.boss = e.id) OR (e.dept = d.id AND d.title = e.name)
-
-PLAN
 """
 
 from __future__ import annotations

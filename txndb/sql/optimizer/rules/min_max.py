@@ -1,8 +1,6 @@
 """min and max of an indexed column read one end of the index, as `ORDER BY column LIMIT 1` does.
 
 SELECT min(id), max(id) FROM emp
-
-PLAN
 """
 
 from __future__ import annotations

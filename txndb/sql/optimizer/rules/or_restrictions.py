@@ -1,8 +1,6 @@
 """An OR over both sides of a join also restricts each side, if every branch says something about that side alone.
 
 SELECT e.name FROM emp e JOIN dept d ON e.dept = d.boss WHERE (d.id = 1 AND e.id = 2) OR (d.id = 3 AND e.id = 4)
-
-PLAN
 """
 
 from __future__ import annotations

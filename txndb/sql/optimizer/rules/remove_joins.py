@@ -1,8 +1,6 @@
 """A LEFT JOIN is removed if nothing reads its right side, and no left row can match more than once.
 
 SELECT e.name FROM emp e LEFT JOIN dept d ON d.id = e.dept
-
-PLAN
 """
 
 from __future__ import annotations
