@@ -155,6 +155,10 @@ class QueryCanceledError(TxndbError, sqlstate="57014"):
     """The statement was cancelled by request or by its timeout."""
 
 
+class ClientGoneError(QueryCanceledError):
+    """The statement was cancelled because its client has disconnected."""
+
+
 class SessionTimeoutError(SqlError):
     """A timeout that ends the whole session; its transaction is rolled back."""
 

@@ -103,3 +103,5 @@ class Since:
     """A node probes only a few members a second, and they answer (rule F1)."""
     HASH_SHARDING: Final = 9
     """The keys of an index may begin with a bucket."""
+    JOBS: Final = 9
+    """Jobs and schedules have records, their protected timestamps do not expire, and backups may have format 2."""

@@ -258,7 +258,7 @@ class FakeSession:
     def idle_timeout(self) -> tuple[float, TxndbError] | None:
         return None
 
-    def cancel(self) -> None:
+    def cancel(self, *, client_gone: bool = False) -> None:
         if self._hang is not None and not self._hang.done():
             self._hang.set_exception(QueryCanceledError("canceling statement due to user request"))
 

@@ -103,7 +103,7 @@ class KvSession:
             self._age = None
         return ToyResult(word, [])
 
-    def cancel(self) -> None:
+    def cancel(self, *, client_gone: bool = False) -> None:
         pass
 
     async def close(self) -> None:

@@ -45,7 +45,7 @@ class Scripted(Rangeless):
             await asyncio.sleep(0.001)
         return ToyResult(sql, [])
 
-    def cancel(self) -> None:
+    def cancel(self, *, client_gone: bool = False) -> None:
         self.log.append("cancel")
 
     async def close(self) -> None:

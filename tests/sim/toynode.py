@@ -113,7 +113,7 @@ class ToySession:
                 return ToyResult("UPDATE 1", [])
         return self._run(self._view or self.db.sql, sql, params)
 
-    def cancel(self) -> None:
+    def cancel(self, *, client_gone: bool = False) -> None:
         pass
 
     async def close(self) -> None:

@@ -656,6 +656,7 @@ class Node:
         self.store.on_peer_unreachable(peer)
         self.calls.on_peer_down(peer)
         self.placement.sender.on_peer_down(peer)
+        self.sql.adopter.on_peer_down()
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
         """Answer a unary call: join, admin, debug. Raises `ProtocolError` for an unknown method or a bad payload."""

@@ -21,6 +21,7 @@ from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.ids import NodeId
+from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
@@ -28,6 +29,7 @@ from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.legacy import load_resolved
 from txndb.sql.executor import scan_spec
 from txndb.sql.executor.memory import Budget
+from txndb.sql.jobs.tables import job_tables
 from txndb.sql.session.block import reading
 from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.logins import Login, find_login
@@ -79,6 +81,9 @@ class SqlNode:
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
         for table in InternalTables(node, placement.store_pool, self.columnar).tables():
             self.services.virtual.register(table)
+        for table in job_tables(node, time.wall_us):
+            self.services.virtual.register(table)
+        self.adopter = JobAdopter(self.services, time.monotonic_us)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.env.event
@@ -206,3 +211,4 @@ class SqlNode:
         if self._started:
             self.statistics.on_time()
             self.columnar.on_time()
+            self.adopter.on_time()

@@ -214,7 +214,7 @@ class SimConnection:
         """Act as the wire server does on a disconnect: cancel the statement, start no other, then end the session."""
         assert self._session is not None
         self._gone = True
-        self._session.cancel()
+        self._session.cancel(client_gone=True)
         self._incarnation.spawn(self._end(self._session))
 
     async def _end(self, session: SqlSession) -> None:

@@ -115,10 +115,10 @@ class ExtendedSession:
             raise InFailedTransactionError("a message of the batch has failed")
         return await self._statement(sql, params)
 
-    def cancel(self) -> None:
+    def cancel(self, *, client_gone: bool = False) -> None:
         """Cancel the running statement after the client has disconnected."""
         self._gone = True
-        self._session.cancel()
+        self._session.cancel(client_gone=client_gone)
 
     async def close(self) -> None:
         """Close the session after the connection has ended."""

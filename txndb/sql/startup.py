@@ -10,11 +10,13 @@ from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
 from txndb.sql.catalog.readset import named
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.commands.dispatch import UtilityStatements
 from txndb.sql.ddl.legacy import migrate, needs_migration
 from txndb.sql.executor.routine_runtime import RoutineRuntime
+from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.context import SessionContext
@@ -41,29 +43,53 @@ async def open_session(
     if found is None:
         raise sql_error("3D000", f'database "{database}" does not exist')
     _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
-    info = SessionInfo(
-        user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
+    session = _new_session(services, catalog, role, found, options or {})
+    if found.id not in services.swept:
+        services.swept.add(found.id)
+        try:
+            for schema in left_behind(services, catalog, found.id):
+                with session.context.identity.acting_as(None, ROOT_ROLE_ID):
+                    await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
+        except TxndbError:
+            services.swept.discard(found.id)  # the next session tries again
+    return session
+
+
+async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) -> Session:
+    """Open the session in which a node runs an adopted job. Privileges were checked when the job was created, so root
+    stands in for a role that has been dropped since, and any database for a dropped one."""
+    with reading(services, None) as block:
+        catalog = (await block.tracking_catalog()).tracking(None)
+    role, database = (
+        catalog.by_id(owner.role_id) or catalog.by_id(ROOT_ROLE_ID),
+        catalog.by_id(owner.database_id),
     )
-    info.locale = recorded(found, "datcollate", "datctype")
+    assert isinstance(role, RoleDesc)
+    if not isinstance(database, DatabaseDesc):
+        database = catalog.databases()[0]
+    options = dict.fromkeys(("statement_timeout", "transaction_timeout", "lock_timeout"), "0")
+    options["default_transaction_read_only"] = "off"
+    options |= {"application_name": f"job {job_id}", "search_path": owner.search_path}
+    return _new_session(services, catalog, role, database, options)
+
+
+def _new_session(
+    services: SqlServices, catalog: Catalog, role: RoleDesc, database: DatabaseDesc, options: dict[str, str]
+) -> Session:
+    info = SessionInfo(role.name, database.name, database.id)
+    info.backend_pid, info.incarnation = services.new_process_id(), services.host.incarnation
+    info.locale = recorded(database, "datcollate", "datctype")
     info.node_started_us, info.wall_us = services.started_us, services.wall_us
     info.statistics, info.storage = services.statistics.cache, services.statistics
     info.statements, info.columnar = services.statements, services.columnar
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
-    _apply_defaults(context.settings, role, found, options or {})
+    _apply_defaults(context.settings, role, database, options)
     assign_tenant(context, context.functions.catalog)
     context.take_settings()
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines
-    if found.id not in services.swept:
-        services.swept.add(found.id)
-        try:
-            for schema in left_behind(services, catalog, found.id):
-                with context.identity.acting_as(None, ROOT_ROLE_ID):
-                    await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
-        except TxndbError:
-            services.swept.discard(found.id)  # the next session tries again
     return session
 
 

@@ -63,7 +63,8 @@ def test_another_node_goes_on_where_it_was(world, again):
     world.execute(writer, "BEGIN", "DELETE FROM t WHERE k = 1")  # which it need not read again
     task = world.start(world.connect(1).execute(again))
     world.wait(10)
-    assert world.at(3, "SELECT tuples_done FROM pg_stat_progress_create_index") == [(300,)]
+    # The adopted job and the new statement share the checkpoint.
+    assert world.at(3, "SELECT tuples_done FROM pg_stat_progress_create_index") == [(300,), (300,)]
     world.execute(writer, "COMMIT")
     world.finish(task)
     assert world.at(3, VALID) == [(True,)]

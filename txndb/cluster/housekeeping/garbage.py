@@ -144,15 +144,16 @@ class GarbageCollector:
                 state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
 
     def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
-        """Return the GC threshold. Versions that backups protect stay up to a limit, and while the protected timestamps
-        are unknown, all versions within that limit stay."""
+        """Return the GC threshold. Versions that a job reads stay, and those kept for the next incremental backup stay
+        up to a limit. While the protected timestamps are unknown, all versions stay that they could protect."""
         limits = self._node.limits
         usual, least = (
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
         )
         if self._holds is None:
-            return min(usual, least)
-        return min([usual, *(h.at for h in self._holds if h.at >= least and h.covers(here.start, here.end))])
+            return Timestamp(0) if self._node.version_in_use >= Since.JOBS else min(usual, least)
+        holds = (hold for hold in self._holds if hold.job_id or hold.at >= least)
+        return min([usual, *(hold.at for hold in holds if hold.covers(here.start, here.end))])
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
         """Note that a batch has applied. `effect.resume` is where the next one begins."""

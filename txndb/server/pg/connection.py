@@ -183,7 +183,8 @@ class PgConnection:
 
     def on_lost(self) -> None:
         """Cancel the running statement, because the client is gone."""
-        self.cancel_statement()
+        if self._session is not None:
+            self._session.cancel(client_gone=True)
 
     def close_when_idle(self) -> None:
         """End with 57P01 as soon as no transaction is open, because the node is draining."""

@@ -106,6 +106,10 @@ class BadFileError(SqlError):
     """A backup file is missing or damaged. An unreachable file does not count, because it may be intact."""
 
 
+class LocationUnreachableError(SqlError):
+    """A location's server has not answered at all since the location was opened."""
+
+
 def _damaged(name: str) -> BadFileError:
     return BadFileError("58030", f'backup file "{name}" is damaged: its checksum does not match')
 

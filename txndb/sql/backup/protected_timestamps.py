@@ -25,6 +25,8 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
 
     at: Timestamp
     spared: tuple[int, ...]
+    job_id: int = 0
+    """The job that reads these versions, if any. Its timestamp does not expire, and ends with the job (rule J6)."""
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Whether the span may contain protected versions."""
@@ -35,8 +37,12 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
 _decode: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
+def job_hold_key(job_id: int) -> bytes:
+    return HOLDS + b"job" + job_id.to_bytes(8, "big")
+
+
 async def read_holds(kv: KV) -> list[ProtectedTimestamp]:
-    """Read the protected timestamps of all backup locations."""
+    """Read the protected timestamps of all backup locations and jobs."""
     return [
         _decode(value) async for page in kv.snapshot().scan(HOLDS, prefix_end(HOLDS)) for _, value in page
     ]
@@ -62,8 +68,9 @@ class ProtectedTimestamps:
         async def delete(txn: Txn) -> None:
             async for page in txn.scan(HOLDS, prefix_end(HOLDS)):
                 for key, value in page:
-                    at = _decode(value).at
-                    if at < expired or (key.startswith(self._prefix) and first <= at <= last):
+                    hold = _decode(value)
+                    is_own = key.startswith(self._prefix) and first <= hold.at <= last
+                    if is_own or (hold.at < expired and not hold.job_id):
                         txn.delete(key)
             await txn.commit()
 

@@ -44,6 +44,7 @@ _DESCRIPTOR: Final = SYSTEM + b"\x04"
 _SEQUENCE: Final = SYSTEM + b"\x05"
 _GARBAGE: Final = SYSTEM + b"\x06"
 HOLDS: Final = SYSTEM + b"\x0fholds"
+JOBS: Final = SYSTEM + b"\x10jobs"
 BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The key span of the row id counter, the descriptors and the sequences."""
 

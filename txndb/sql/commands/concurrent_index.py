@@ -6,6 +6,8 @@ import asyncio
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from txndb.errors import LockTimeoutError, RetryError, sql_error
 from txndb.ids import make_timestamp
 from txndb.sql.catalog.activity import IndexProgress
@@ -13,6 +15,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.concurrent_index import IndexBackfill
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.jobs.claims import Claim
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 
@@ -31,6 +34,22 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     return DdlContext(services.kv, services.ids, txn, x, session.context.info, services.virtual, session.env)
 
 
+class IndexBuildDetails(msgspec.Struct, frozen=True):
+    """The details of a job that builds indexes. Each index stores its own checkpoint."""
+
+    indexes: list[tuple[int, int]]
+    """The table id and index id of each."""
+
+
+async def build_indexes(
+    session: Session, claim: Claim | None, details: IndexBuildDetails, lock_wait_us: int
+) -> None:
+    """Build the indexes one after the other. The transaction that makes the last one valid also ends the job."""
+    for index in details.indexes:
+        build = ConcurrentIndexBuild(session, *index, claim, ends_job=index == details.indexes[-1])
+        await build.run(lock_wait_us)
+
+
 class _AlreadyBuiltError(Exception):
     """Another session has finished the index."""
 
@@ -38,8 +57,12 @@ class _AlreadyBuiltError(Exception):
 class ConcurrentIndexBuild:
     """The backfill and validation of one index that writers already maintain."""
 
-    def __init__(self, session: Session, table_id: int, index_id: int) -> None:
+    def __init__(
+        self, session: Session, table_id: int, index_id: int, claim: Claim | None, *, ends_job: bool
+    ) -> None:
         self._session = session
+        self._claim = claim
+        self._ends_job = ends_job
         self._transactions = session.transactions
         self._progress = IndexProgress(table_id, index_id)
         self._backfill: IndexBackfill | None = None
@@ -48,7 +71,9 @@ class ConcurrentIndexBuild:
     async def run(self, lock_wait_us: int) -> None:
         """Build the index until it is valid. After an error, the index stays partly built."""
         info = self._session.context.info
-        info.progress = self._progress
+        progress = info.progress = self._progress
+        if self._claim is not None:
+            self._claim.progress = lambda: (None, f"{progress.phase}, {progress.rows_done} rows done")
         try:
             while not await self._run_pass(lock_wait_us):
                 self._progress.rows_done = 0
@@ -62,6 +87,8 @@ class ConcurrentIndexBuild:
         self._progress.phase = "building index"
         done = False
         while not done:
+            if self._claim is not None:
+                self._claim.check()
             done = await self._backfill_batch()
             await asyncio.sleep(0)
         self._progress.phase = "index validation: scanning table"
@@ -75,6 +102,8 @@ class ConcurrentIndexBuild:
             backfill.end(c, complete=complete)
             if complete:
                 block.set_catalog(c.catalog)
+                if self._claim is not None:
+                    await (self._claim.succeed_in if self._ends_job else self._claim.fence)(c.txn)
             return complete
 
         self._progress.phase = "waiting for old snapshots"

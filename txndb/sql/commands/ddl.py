@@ -8,17 +8,20 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.catalog.buckets import bucket_starts
-from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
+from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
+from txndb.sql.commands.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.spans import span_of, split_keys
 from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
 from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.redaction import for_log
 from txndb.sql.session.session import Session
 
 
@@ -35,11 +38,33 @@ async def run_ddl_statement(
         return Result((await _ddl_in(session, node, source, block, params)).tag)
     # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
     wait_us = session.context.waits.lock_us or session.services.kv.limits.lock_wait_us
+    if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
+        return await _build_as_job(session, node, source, wait_us)
     outcome = await session.transactions.autocommit(
         lambda own: _ddl_in(session, node, source, own), lock_wait_us=wait_us
     )
-    for table_id, index_id in outcome.unbuilt:
-        await ConcurrentIndexBuild(session, table_id, index_id).run(wait_us)
+    if outcome.unbuilt:
+        await build_indexes(session, None, IndexBuildDetails(outcome.unbuilt), wait_us)
+    return Result(outcome.tag)
+
+
+async def _build_as_job(session: Session, node: ast.Statement, source: Source, wait_us: int) -> Result:
+    """Run CREATE INDEX or REINDEX CONCURRENTLY. The job is stored in the transaction that adds the invalid index."""
+    services = session.services
+    record = await new_record(services, JobType.SCHEMA_CHANGE, for_log(source.text), owner_of(session))
+    claim = services.jobs.claim(record)
+
+    async def define(block: Block) -> DdlOutcome:
+        outcome = await _ddl_in(session, node, source, block)
+        if outcome.unbuilt:
+            store_job(block.write_txn(outcome.tag), record, IndexBuildDetails(outcome.unbuilt))
+        return outcome
+
+    async with attending(session, claim):
+        outcome = await session.transactions.autocommit(define, lock_wait_us=wait_us)
+        if outcome.unbuilt:
+            details = IndexBuildDetails(outcome.unbuilt)
+            await run_or_follow(session, claim, partial(build_indexes, session, claim, details, wait_us))
     return Result(outcome.tag)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, statement_name
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.commands import backup, cluster
+from txndb.sql.commands import backup, cluster, jobs
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy.run import start_copy
@@ -42,6 +42,7 @@ from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.parse.jobtree import ControlJob, ShowJobs
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.audit import audit_line
@@ -105,6 +106,8 @@ class UtilityStatements:
                 return explain_columns(node)
             case BackupStatement():
                 return backup.columns(node)
+            case ShowJobs():
+                return jobs.SHOW_JOBS_COLUMNS
             case ast.ShowRanges():
                 return ranges_columns(node)
             case ShowClusterSetting():
@@ -159,6 +162,8 @@ _HANDLERS: dict[type, Handler] = {
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
     BackupStatement: backup.run,
+    ShowJobs: jobs.show_jobs,
+    ControlJob: jobs.control_job,
     ConfigureZone: cluster.configure_zone,
     SetClusterSetting: cluster.set_cluster_setting,
     ShowClusterSetting: cluster.show_cluster_setting,
@@ -187,6 +192,7 @@ _OPEN_TO_ALL_ROLES: set[Handler] = {
     *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
     *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
     *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, start_copy),
+    *(jobs.show_jobs, jobs.control_job),
 }
 """These handlers need no privilege or check privileges themselves. All others are for superusers only."""
 _WRITING = (ast.AlterSettings, ast.Copy, *STATEMENTS)

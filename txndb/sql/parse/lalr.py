@@ -49,6 +49,7 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     "OVER": frozenset(("LPAR", "IDENT")),
     "UNBOUNDED": frozenset(("PRECEDING", "FOLLOWING")),
     "CURRENT": frozenset(("ROW",)),
+    "JOB": frozenset(("INTEGER", "PLUS", "MINUS", "WHEN")),
     "INTERVAL": _STRINGS | _PAREN | _UNITS,
     "TIME": _STRINGS | _PAREN | {"WITH_LA", "WITHOUT_LA", "ZONE"},
     "TIMESTAMP": _STRINGS | _PAREN | {"WITH_LA", "WITHOUT_LA"},
@@ -77,6 +78,7 @@ _NAMES_BEFORE: Final = {
     "ADMIN": ("FROM", "COMMA"),
     "ROLE": ("DOT",),
     "SESSION": ("DOT",),
+    **dict.fromkeys(("JOBS", "SCHEDULES"), ("DOT",)),
     **dict.fromkeys(_OBJECT_KINDS, ("TO", "FROM", "COMMA", "DOT")),
 }
 """These words are identifiers before the listed tokens: `REVOKE admin FROM …`, `SET LOCAL session.tenant = …`,

@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from txndb.errors import OverloadedError, QueryCanceledError, SessionTimeoutError, TxndbError
+from txndb.errors import ClientGoneError, OverloadedError, QueryCanceledError, SessionTimeoutError, TxndbError
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
@@ -198,13 +198,20 @@ class Guard:
             block.seen_s = now_s
         return now_s - block.seen_s
 
-    def cancel(self) -> None:
+    def cancel(self, *, client_gone: bool = False) -> None:
         """Cancel the running statement with 57014 from another task, unless a commit in flight succeeds."""
-        error = QueryCanceledError("canceling statement due to user request")
+        error = (ClientGoneError if client_gone else QueryCanceledError)(
+            "canceling statement due to user request"
+        )
         if not self.runs:
             self._late = error
         else:
             self.interrupt(error)
+
+    def cancel_reason(self) -> TxndbError | None:
+        """Return the cancel request or timeout that interrupts the statement, or None if its session is ending."""
+        error = self._cancelled
+        return None if error is None or isinstance(error, ClientGoneError) or error.code == "57P01" else error
 
     def defer_interrupts(self) -> None:
         """Protect the rest of the running statement from interruption, because it has already taken effect."""

@@ -17,6 +17,7 @@ from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
+from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
@@ -223,6 +224,7 @@ class SqlServices:
         """text -> its normal form."""
         self.host = host if host is not None else SingleNodeHost()
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
+        self.jobs = JobRegistry(kv, self.host, wall_us)
         self.batch_queues: dict[Hashable, Any] = {}
         """The `batching.queues.BatchQueue`s that are in use, by name."""
         self.swept: set[int] = set()

@@ -145,9 +145,10 @@ class Session:
         """Return how long the session may stay idle, and the timeout error."""
         return self.guard.idle_timeout()
 
-    def cancel(self) -> None:
-        """Cancel the running statement with 57014 from another task, unless its commit was already sent."""
-        self.guard.cancel()
+    def cancel(self, *, client_gone: bool = False) -> None:
+        """Cancel the running statement with 57014 from another task, unless its commit was already sent. If the reason
+        is that the client is gone, the statement's job goes on."""
+        self.guard.cancel(client_gone=client_gone)
 
     def attach(self, connection: Connection, on_end: Callable[[], None]) -> None:
         """Record the client's connection, and the callback for termination by another session."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.jobtree import ControlJob
 
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and DML. All others are utility statements."""
@@ -31,6 +32,8 @@ def runs_alone(node: ast.Statement) -> str:
             return "REINDEX CONCURRENTLY"
         case BackupStatement(verb="BACKUP" | "RESTORE"):
             return node.verb
+        case ControlJob():
+            return f"{node.verb} JOB"
         case ast.Discard(target="ALL"):
             return "DISCARD ALL"
     return ""

@@ -1,0 +1,118 @@
+"""Each node's search for jobs to adopt and for schedules that are due.
+
+A node reads the active jobs and the schedules when it starts, when it loses a peer, when a schedule is due, often while
+any job is running, and otherwise rarely, so that an idle cluster stays quiet. Nodes may race: transactions on the
+records decide which one gets a job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from txndb.encoding.keys import prefix_end
+from txndb.errors import TxndbError
+from txndb.sql.bridge import bridged
+from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes
+from txndb.sql.commands.job_runner import attending, has_jobs, run_claimed
+from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.records import ACTIVE_JOBS, SCHEDULES, JobRecord, JobType, Status, decode_job
+from txndb.sql.session.services import SqlServices
+from txndb.sql.session.session import Session
+from txndb.sql.startup import open_job_session
+
+BUSY_POLL_US: Final = 2_000_000
+IDLE_POLL_US: Final = 30_000_000
+ADOPTED_MAX: Final = 8
+"""The most jobs that a node runs besides those of its clients' sessions."""
+
+
+class JobAdopter:
+    """Adopts jobs and starts schedules on one node."""
+
+    def __init__(self, services: SqlServices, monotonic_us: Callable[[], int]) -> None:
+        self._services = services
+        self._monotonic_us = monotonic_us
+        self._next_poll_us = 0
+        self._is_polling = False
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        """The jobs and schedules that this node is running or trying to start, by id."""
+        services.jobs.poll_soon = self._poll_now
+
+    def on_peer_down(self) -> None:
+        self._next_poll_us = 0
+
+    def _poll_now(self) -> None:
+        self._next_poll_us = 0
+        self.on_time()
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        if self._next_poll_us <= self._monotonic_us() and not self._is_polling and has_jobs(self._services):
+            self._is_polling, self._next_poll_us = True, self._monotonic_us() + IDLE_POLL_US
+            self._services.host.spawn(self._poll(), "job adoption")
+
+    def _poll_within(self, delay_us: int) -> None:
+        self._next_poll_us = min(self._next_poll_us, self._monotonic_us() + delay_us)
+
+    async def _poll(self) -> None:
+        try:
+            async for page in self._services.kv.snapshot().scan(ACTIVE_JOBS, prefix_end(SCHEDULES)):
+                for key, row in page:
+                    if key.startswith(ACTIVE_JOBS):
+                        self._consider_job(decode_job(row))
+        except TxndbError:
+            self._poll_within(BUSY_POLL_US)
+        finally:
+            self._is_polling = False
+
+    def _consider_job(self, record: JobRecord) -> None:
+        jobs = self._services.jobs
+        if record.status is Status.RUNNING:
+            self._poll_within(BUSY_POLL_US)
+        if jobs.is_adoptable(record) and record.id not in jobs.claims and len(self._tasks) < ADOPTED_MAX:
+            self._start(record.id, partial(self._adopt, record))
+
+    def _start(self, number: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if number not in self._tasks:
+            task = self._tasks[number] = self._services.host.spawn(self._guarded(work), f"job {number}")
+            task.add_done_callback(lambda _: self._tasks.pop(number))
+
+    async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work whose failure must not stop the node, as a statement's does not."""
+        try:
+            with suppress(
+                ClaimLostError, TxndbError
+            ):  # the job's record has the error, or the next poll tries again
+                await work()
+        except Exception:  # noqa: BLE001
+            self._services.statements.log(f"a job has ended by a fault: {traceback.format_exc()}")
+
+    async def _adopt(self, record: JobRecord) -> None:
+        services = self._services
+        claim = await services.jobs.adopt(record.id)
+        if claim is None:
+            return
+        services.statements.log(f"job {claim.id} is adopted, for its run {claim.run}")
+        session = await open_job_session(services, claim.id, record.owner)
+        session.backend_status.query = record.description
+        try:
+            await session.guard.run(bridged(_resume(session, claim)))
+        finally:
+            await session.close()
+
+
+async def _resume(session: Session, claim: Claim) -> None:
+    async def work() -> None:
+        jobs = session.services.jobs
+        match claim.record.type:
+            case JobType.SCHEMA_CHANGE:
+                details = await jobs.read_details(claim.id, IndexBuildDetails)
+                await build_indexes(session, claim, details, session.services.kv.limits.lock_wait_us)
+
+    async with attending(session, claim):
+        await run_claimed(session, claim, work, is_adopted=True)

@@ -1,0 +1,193 @@
+"""Running a job in a session: the one whose statement waits for it, or one that a node opened to adopt it.
+
+A job starts in its statement's session, so the session's timeouts, notices and progress views apply to it.
+
+| what happens to the run | the job | the statement |
+|---|---|---|
+| the work fails | fails | raises the error |
+| a cancel request or a timeout | is canceled | raises that error |
+| the session ends | is adopted | |
+| the cluster is unavailable, or the claim is lost | is adopted, or stays paused | waits for the job's outcome |
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from txndb.errors import (
+    InternalError,
+    LockTimeoutError,
+    OutcomeUnknownError,
+    TxndbError,
+)
+from txndb.sql.backup.archive import LocationUnreachableError
+from txndb.sql.jobs.claims import Claim, ClaimLostError
+from txndb.sql.jobs.records import (
+    DETAILS_SLOT,
+    JobOwner,
+    JobRecord,
+    JobType,
+    Status,
+    allocate_id,
+    prune_finished,
+    put_job,
+    read_job,
+    set_status,
+    state_key,
+)
+from txndb.sql.session.services import SqlServices
+from txndb.sql.session.session import Session
+from txndb.txn.api import Txn
+from txndb.versions import Since
+
+RECORDING_S: Final = 2.0
+"""How long a statement that fails or is canceled waits until its job's record says so."""
+_POLL_S: Final = 0.25
+_DESCRIPTION_CHARS: Final = 2000
+
+
+def has_jobs(services: SqlServices) -> bool:
+    return services.kv.version_in_use >= Since.JOBS
+
+
+def owner_of(session: Session) -> JobOwner:
+    info, search_path = session.context.info, session.context.settings.get("search_path")
+    return JobOwner(info.role_id, info.user, info.database_id, search_path, session.services.host.node)
+
+
+async def new_record(services: SqlServices, kind: JobType, description: str, owner: JobOwner) -> JobRecord:
+    """Return the record of a job that is yet to be stored."""
+    job_id, now_us = await allocate_id(services.kv), services.wall_us()
+    return JobRecord(
+        id=job_id,
+        type=kind,
+        description=description[:_DESCRIPTION_CHARS],
+        owner=owner,
+        created_us=now_us,
+        modified_us=now_us,
+    )
+
+
+def store_job(txn: Txn, record: JobRecord, details: msgspec.Struct) -> None:
+    put_job(txn, record)
+    txn.put(state_key(record.id, DETAILS_SLOT), msgspec.msgpack.encode(details))
+
+
+@asynccontextmanager
+async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
+    """Cancel the job if the body is canceled, or release it if the session ends. The body may create the job."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        reason, services = session.guard.cancel_reason(), session.services
+        if reason is None:
+            services.host.spawn(claim.release(), f"release of job {claim.id}")
+            raise
+
+        async def cancel() -> None:
+            record = await set_status(
+                services.kv, claim.id, Status.CANCELED, services.wall_us(), reason.message
+            )
+            if record is not None and record.status is Status.SUCCEEDED:
+                session.notice("WARNING", "01000", f"job {claim.id} has already succeeded")
+
+        await _record_end(session, claim, cancel)
+        raise
+
+
+async def run_claimed(
+    session: Session, claim: Claim, work: Callable[[], Awaitable[object]], *, is_adopted: bool = False
+) -> bool:
+    """Do a job's work and end the job. Return False if the job goes on without this claim."""
+    services = session.services
+    try:
+        async with claim.renewing():
+            await work()
+    except ClaimLostError:
+        return False
+    except TxndbError as error:
+        if _is_transient(error, is_adopted=is_adopted):
+            services.host.spawn(claim.release(error), f"release of job {claim.id}")
+            return False
+        try:
+            await _record_end(session, claim, partial(claim.end, error))
+        except ClaimLostError:
+            return False
+        services.statements.log(f"job {claim.id} has failed with {error.code}")
+        raise
+    except Exception as error:
+        fault = InternalError(f"internal error: {type(error).__name__}")
+        with suppress(ClaimLostError):
+            await _record_end(session, claim, partial(claim.end, fault))
+        raise
+    session.guard.defer_interrupts()
+    with suppress(
+        ClaimLostError, TxndbError
+    ):  # the work has ended the job, or the next run finds nothing left to do
+        await claim.end()
+    services.host.spawn(prune_finished(services.kv, services.wall_us()), "pruning of finished jobs")
+    return True
+
+
+def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:
+    """Whether the job is to be tried again. A statement that waits for its job is not kept beyond its lock timeout, or
+    for a store that has never answered."""
+    if isinstance(error, LockTimeoutError | LocationUnreachableError):
+        return is_adopted
+    return error.retryable or isinstance(error, OutcomeUnknownError)
+
+
+async def _record_end(session: Session, claim: Claim, write: Callable[[], Awaitable[None]]) -> None:
+    """Record that a job has failed or is canceled. If that takes long, warn the client and go on in the background."""
+
+    async def persist() -> bool:
+        while True:
+            try:
+                await write()
+            except ClaimLostError:
+                return False
+            except TxndbError:
+                await asyncio.sleep(RECORDING_S)
+            else:
+                return True
+
+    task = session.services.host.spawn(persist(), f"end of job {claim.id}")
+    await asyncio.wait([task], timeout=RECORDING_S)
+    if not task.done() or task.cancelled():
+        message = f"the end of job {claim.id} is not recorded yet, so another node may still finish the job"
+        session.notice("WARNING", "01000", message, f"SHOW JOB {claim.id} shows its status.")
+    elif not task.result():
+        raise ClaimLostError
+
+
+async def wait_for_job(services: SqlServices, job_id: int) -> JobRecord | None:
+    """Wait until a job has ended, and return its record."""
+    while True:
+        record = await read_job(services.kv.snapshot(), job_id)
+        if record is None or record.is_finished:
+            return record
+        await asyncio.sleep(_POLL_S)
+
+
+async def run_or_follow(session: Session, claim: Claim, work: Callable[[], Awaitable[object]]) -> bool:
+    """Run a statement's job, and wait for it if it goes on elsewhere. Return whether this session has finished it."""
+    if await run_claimed(session, claim, work):
+        return True
+    try:
+        record = await wait_for_job(session.services, claim.id)
+    except TxndbError as error:
+        raise OutcomeUnknownError(
+            f"the outcome of job {claim.id} is unknown: {error.message}",
+            hint=f"The job goes on. SHOW JOB {claim.id} shows its status.",
+        ) from None
+    if record is None:
+        raise OutcomeUnknownError(f"the record of job {claim.id} is gone")
+    if record.error is not None:
+        raise record.error.to_error()
+    return False

@@ -1,0 +1,98 @@
+"""SHOW JOBS, CANCEL JOB, PAUSE JOB and RESUME JOB. A role sees and controls jobs as it does sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.catalog.acl.checker import AclChecker
+from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.commands.job_runner import has_jobs, wait_for_job
+from txndb.sql.jobs.records import JobRecord, JobType, Status, read_job, read_jobs, set_status
+from txndb.sql.jobs.tables import JOB_COLUMNS, job_row
+from txndb.sql.parse.jobtree import ControlJob, ShowJobs
+from txndb.sql.session.api import ColumnInfo, Result
+from txndb.sql.session.audit import audit_line
+from txndb.sql.session.block import Block
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.types.core import SqlType
+
+_STATUS_AFTER: Final = {"CANCEL": Status.CANCELED, "PAUSE": Status.PAUSED, "RESUME": Status.RUNNING}
+
+
+def result_columns(types: Mapping[str, SqlType]) -> tuple[ColumnInfo, ...]:
+    return tuple(ColumnInfo(name, kind.oid) for name, kind in types.items())
+
+
+SHOW_JOBS_COLUMNS: Final = result_columns(JOB_COLUMNS)
+
+
+def require_jobs(session: Session, what: str) -> None:
+    if not has_jobs(session.services):
+        hint = "See txndb_cluster_version in /metrics."
+        raise sql_error("0A000", f"{what} needs all members of the cluster to run this release", hint=hint)
+
+
+def require_writable(session: Session, what: str) -> None:
+    if session.context.reads_only:
+        raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+
+
+async def _checker(session: Session, block: Block | None) -> AclChecker:
+    async with session.context.looking(block) as catalog:
+        return session.context.info.acl_checker(catalog.tracking(None))
+
+
+def _may_see(may: AclChecker, job: JobRecord) -> bool:
+    return may.acts_for(job.owner.role_id) or may.acts_for(READ_ALL_STATS_ID)
+
+
+def _no_such_job(job_id: int) -> SqlError:
+    return sql_error("42704", f"job {job_id} does not exist")
+
+
+async def _find_job(session: Session, job_id: int) -> JobRecord:
+    job = await read_job(session.services.kv.snapshot(), job_id) if 0 < job_id < 1 << 63 else None
+    if job is None:
+        raise _no_such_job(job_id)
+    return job
+
+
+async def show_jobs(session: Session, node: ShowJobs, _s: Source, _p: Any, block: Block | None) -> Result:
+    services, may = session.services, await _checker(session, block)
+    if node.job_id is None:
+        jobs = [
+            job for job in await read_jobs(services.kv.snapshot(), services.wall_us()) if _may_see(may, job)
+        ]
+    else:
+        job = await _find_job(session, node.job_id)
+        if not _may_see(may, job):
+            raise sql_error("42501", f"permission denied for job {job.id}")
+        jobs = [(node.when_complete and await wait_for_job(services, job.id)) or job]
+    rows = [job_row(job, services.wall_us()) for job in jobs]
+    return Result(f"SHOW {len(rows)}", SHOW_JOBS_COLUMNS, rows)
+
+
+async def control_job(
+    session: Session, node: ControlJob, source: Source, _p: Any, _b: Block | None
+) -> Result:
+    services, tag, status = session.services, f"{node.verb} JOB", _STATUS_AFTER[node.verb]
+    require_writable(session, tag)
+    job, may = await _find_job(session, node.job_id), await _checker(session, None)
+    if job.type is not JobType.SCHEMA_CHANGE:
+        may.must_be_superuser("control a backup or a restore")
+    if not may.acts_for(job.owner.role_id):
+        raise sql_error("42501", f"permission denied for job {job.id}")
+    changed = await set_status(services.kv, job.id, status, services.wall_us(), "job canceled by user")
+    if changed is None:
+        raise _no_such_job(job.id)
+    if changed.status is not status:
+        raise sql_error("55000", f"job {job.id} has already ended, with the status {changed.status}")
+    if status is Status.RUNNING:
+        services.jobs.poll_soon()
+    elif (claim := services.jobs.claims.get(job.id)) is not None:
+        claim.interrupt()
+    services.statements.log(audit_line(session.context, source.text))
+    return Result(tag)

@@ -1,0 +1,1 @@
+"""Durable jobs and backup schedules: their records, claims and system tables (docs/architecture/jobs.md)."""

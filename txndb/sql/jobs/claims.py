@@ -1,0 +1,242 @@
+"""A node's claim on a job, through which the job's work saves checkpoints and finishes.
+
+A claim has a number, the job's `run`, and an expiry that its node renews. The expiry only decides when another node
+may adopt the job. Safety rests on the number: every change that a run makes reads the record in the same transaction,
+and fails if the job has been claimed again, paused or ended (rule J1).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from txndb.errors import RetryError, TxndbError
+from txndb.ids import Timestamp
+from txndb.sql.jobs.records import (
+    DETAILS_SLOT,
+    FIRST_CHECKPOINT_SLOT,
+    JobError,
+    JobRecord,
+    Status,
+    end_job,
+    put_job,
+    read_active,
+    read_job,
+    state_key,
+    state_span,
+)
+from txndb.txn.api import KV, Txn
+from txndb.txn.run import run
+
+T = TypeVar("T")
+CLAIM_US: Final = 10_000_000
+RENEW_S: Final = 2.0
+RETRY_DELAY_MAX_US: Final = 60_000_000
+RUNS_MAX: Final = 100
+"""A job fails instead of starting more often, because it may be what stops its nodes."""
+_ADOPTION_WAIT_US: Final = 1_000_000
+
+
+class ClaimLostError(Exception):
+    """The job has been adopted by another node, paused or ended."""
+
+
+class JobHost(Protocol):
+    """The node that runs jobs."""
+
+    @property
+    def node(self) -> int: ...
+    @property
+    def incarnation(self) -> int: ...
+    def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]: ...
+
+
+class JobRegistry:
+    """The claims that one node holds."""
+
+    def __init__(self, kv: KV, host: JobHost, wall_us: Callable[[], int]) -> None:
+        self.kv = kv
+        self.host = host
+        self.wall_us = wall_us
+        self.claims: dict[int, Claim] = {}
+        """The claims that are being renewed, by job id."""
+        self.poll_soon: Callable[[], None] = lambda: None
+        """Makes the node look for jobs to adopt and schedules to run."""
+
+    def is_adoptable(self, record: JobRecord) -> bool:
+        """Whether a job's claim has expired, or belongs to an earlier process of this node."""
+        is_stale = record.node == self.host.node and record.incarnation < self.host.incarnation
+        return record.status is Status.RUNNING and (is_stale or record.expires_us <= self.wall_us())
+
+    def claim(self, record: JobRecord) -> Claim:
+        """Give a record this node's claim, which is valid once the record has been written."""
+        record.run += 1
+        record.node, record.incarnation = self.host.node, self.host.incarnation
+        record.modified_us = self.wall_us()
+        record.expires_us = record.modified_us + CLAIM_US
+        return Claim(self, record)
+
+    async def adopt(self, job_id: int) -> Claim | None:
+        """Claim a job, unless it has stopped being adoptable."""
+
+        async def take(txn: Txn) -> Claim | None:
+            txn.lock_wait_us = _ADOPTION_WAIT_US
+            record = await read_active(txn, job_id)
+            if record is None or not self.is_adoptable(record):
+                return None
+            claim: Claim | None = None
+            if record.run < RUNS_MAX:
+                claim = self.claim(record)
+                put_job(txn, record)
+            else:
+                error = JobError("54000", f"the job was interrupted {RUNS_MAX} times", record.running_status)
+                await end_job(txn, record, Status.FAILED, self.wall_us(), error)
+            await txn.commit()
+            return claim
+
+        return await run(self.kv, take)
+
+    async def read_details(self, job_id: int, kind: type[T]) -> T:
+        """Read what a job is to do. Raise `ClaimLostError` if it has ended."""
+        (row,) = await self.kv.snapshot().get([state_key(job_id, DETAILS_SLOT)])
+        if row is None:
+            raise ClaimLostError
+        return msgspec.msgpack.decode(row, type=kind)
+
+
+class Claim:
+    """One run of a job on this node."""
+
+    def __init__(self, registry: JobRegistry, record: JobRecord) -> None:
+        self._registry = registry
+        self._kv = registry.kv
+        self.record = record
+        """The record as it was when the job was claimed."""
+        self.id, self.run = record.id, record.run
+        self.progress: Callable[[], tuple[float | None, str]] = lambda: (record.fraction, "")
+        """Returns the fraction that is done and the running status, which are stored with each renewal."""
+        self._is_lost = False
+        self._scope: asyncio.Timeout | None = None
+        self._committed_at = Timestamp(0)
+
+    # --- fencing
+
+    def _must_hold(self, record: JobRecord | None) -> JobRecord:
+        if record is None or record.run != self.run or record.node != self._registry.host.node:
+            raise ClaimLostError
+        return record
+
+    async def fence(self, txn: Txn) -> JobRecord:
+        """Lock the job's record, so that the transaction commits only while this claim holds."""
+        return self._must_hold(await read_active(txn, self.id))
+
+    async def fenced_timestamp(self) -> Timestamp:
+        """Return a timestamp at which this claim held. It is above those of earlier checkpoints and below those of
+        all later runs, so they overwrite whatever is written with it, however late that arrives (rule J4)."""
+        snapshot = self._kv.snapshot()
+        if snapshot.fix() < self._committed_at:
+            raise RetryError("the node's clock is behind the job's last checkpoint")
+        self._must_hold(await read_active(snapshot, self.id))
+        return snapshot.fix()
+
+    def check(self) -> None:
+        """Raise if the claim is known to be lost. This ends useless work early, and is not needed for safety."""
+        if self._is_lost:
+            raise ClaimLostError
+
+    async def update(self, change: Callable[[Txn, JobRecord], Awaitable[None] | None]) -> None:
+        """Run a fenced transaction, which also renews the claim and stores the progress."""
+
+        async def write(txn: Txn) -> None:
+            record = await self.fence(txn)
+            record.modified_us = self._registry.wall_us()
+            record.expires_us = record.modified_us + CLAIM_US
+            record.fraction, record.running_status = self.progress()
+            if (pending := change(txn, record)) is not None:
+                await pending
+            if not record.is_finished:
+                put_job(txn, record)
+            self._committed_at = max(await txn.commit(), self._committed_at)
+
+        await run(self._kv, write)
+
+    # --- checkpoints
+
+    async def save_checkpoint(self, checkpoint: msgspec.Struct, number: int = 0) -> None:
+        """Store a checkpoint in place of the one with the same number."""
+        key, row = state_key(self.id, FIRST_CHECKPOINT_SLOT + number), msgspec.msgpack.encode(checkpoint)
+        await self.update(lambda txn, _: txn.put(key, row))
+
+    async def read_checkpoints(self, kind: type[T]) -> list[T]:
+        """Read the checkpoints in the order of their numbers."""
+        snapshot = self._kv.snapshot()
+        self._must_hold(await read_active(snapshot, self.id))
+        pages = snapshot.scan(*state_span(self.id, FIRST_CHECKPOINT_SLOT))
+        return [msgspec.msgpack.decode(row, type=kind) async for page in pages for _, row in page]
+
+    # --- the end of a run
+
+    async def succeed_in(self, txn: Txn) -> None:
+        """End the job in the transaction that publishes its result (rule J2)."""
+        await end_job(txn, await self.fence(txn), Status.SUCCEEDED, self._registry.wall_us(), None)
+
+    async def end(self, error: TxndbError | None = None) -> None:
+        """End the job as failed with the error, or as succeeded."""
+        status, stored = (Status.FAILED, JobError.of(error)) if error else (Status.SUCCEEDED, None)
+        await self.update(lambda txn, record: end_job(txn, record, status, record.modified_us, stored))
+
+    async def release(self, error: TxndbError | None = None) -> None:
+        """Give up the claim. After an error, the job is adopted later the more often it has run."""
+
+        def clear(_txn: Txn, record: JobRecord) -> None:
+            record.node, record.expires_us = 0, 0
+            record.running_status = f"retrying after: {error.message}" if error else ""
+            if error:
+                record.expires_us = record.modified_us + min(RETRY_DELAY_MAX_US, 250_000 << self.run)
+
+        with suppress(ClaimLostError, TxndbError):  # the claim also expires
+            await self.update(clear)
+        self._registry.poll_soon()
+
+    # --- renewal
+
+    @asynccontextmanager
+    async def renewing(self) -> AsyncIterator[None]:
+        """Renew the claim while the body runs, and interrupt the body with `ClaimLostError` once it is lost."""
+        claims = self._registry.claims
+        claims[self.id] = self
+        renewal = self._registry.host.spawn(self._renew(), f"claim of job {self.id}")
+        try:
+            async with asyncio.timeout(None) as self._scope:
+                yield
+        except TimeoutError:
+            self.check()
+            raise
+        finally:
+            self._scope = None
+            renewal.cancel()
+            if claims.get(self.id) is self:
+                del claims[self.id]
+
+    def interrupt(self) -> None:
+        """Stop the work, because the claim is lost."""
+        if not self._is_lost:
+            self._is_lost = True
+            if self._scope is not None:
+                self._scope.reschedule(asyncio.get_running_loop().time())
+
+    async def _renew(self) -> None:
+        while self._scope is not None:
+            await asyncio.sleep(RENEW_S)
+            with suppress(TxndbError):  # the next renewal tries again
+                try:
+                    await self.update(lambda _txn, _record: None)
+                except ClaimLostError:
+                    record = await read_job(self._kv.snapshot(), self.id)
+                    if record is None or (record.status, record.run) != (Status.SUCCEEDED, self.run):
+                        self.interrupt()
+                    return

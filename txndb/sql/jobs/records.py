@@ -1,0 +1,217 @@
+"""Job records in the key space, and the changes of status that any node may make.
+
+    ACTIVE_JOBS + id            the record of a job that is running or paused
+    FINISHED_JOBS + id          the record of a job that has ended
+    JOB_STATE + id + slot       what an active job needs to resume: its details and its checkpoints
+
+Invariants:
+1. A job ends in one transaction, which moves its record, deletes its state and releases its protected timestamp. If the
+   job did not succeed, that transaction also marks the rows that it has written as garbage (rule J5).
+2. Keys for encryption are stored only in a job's details, which no system table shows and no backup copies.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from txndb.encoding.keys import prefix_end
+from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.ids import Timestamp
+from txndb.sql.backup.protected_timestamps import job_hold_key
+from txndb.sql.catalog.store import JOBS, garbage_key, take_block
+from txndb.txn.api import KV, Lock, ReadView, Txn
+from txndb.txn.run import run
+
+ACTIVE_JOBS: Final = JOBS + b"\x01"
+SCHEDULES: Final = JOBS + b"\x02"
+FINISHED_JOBS: Final = JOBS + b"\x03"
+_JOB_STATE: Final = JOBS + b"\x04"
+_NEXT_ID: Final = JOBS + b"\x05"
+
+GARBAGE_SLOT: Final = 0
+"""The slot of the (table id, index id) pairs whose rows are garbage unless the job succeeds."""
+DETAILS_SLOT: Final = 1
+FIRST_CHECKPOINT_SLOT: Final = 2
+
+FINISHED_KEPT_US: Final = 14 * 24 * 3600 * 1_000_000
+_PRUNED_MAX: Final = 100
+_OLDEST: Final = Timestamp(1)
+
+
+class JobType(enum.StrEnum):
+    BACKUP = "BACKUP"
+    RESTORE = "RESTORE"
+    SCHEMA_CHANGE = "SCHEMA CHANGE"
+
+
+class Status(enum.StrEnum):
+    RUNNING = "running"
+    PAUSED = "paused"
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    CANCELED = "canceled"
+
+
+class JobError(msgspec.Struct, frozen=True):
+    """The error that ended a job."""
+
+    code: str
+    message: str
+    detail: str = ""
+    hint: str = ""
+
+    @classmethod
+    def of(cls, error: TxndbError) -> JobError:
+        return cls(error.code, error.message, error.detail, error.hint)
+
+    def to_error(self) -> SqlError:
+        return sql_error(self.code, self.message, detail=self.detail, hint=self.hint)
+
+
+class JobOwner(msgspec.Struct, frozen=True):
+    """The session that created a job or a schedule. A node that adopts the job opens a session like it."""
+
+    role_id: int
+    user: str
+    database_id: int
+    search_path: str
+    node: int
+
+
+class JobRecord(msgspec.Struct, kw_only=True):
+    """One job. Times are microseconds since the Unix epoch."""
+
+    id: int
+    type: JobType
+    description: str
+    owner: JobOwner
+    created_us: int
+    modified_us: int
+    finished_us: int = 0
+    status: Status = Status.RUNNING
+    schedule_id: int = 0
+    run: int = 0
+    """The number of claims so far. It is the fencing token of the latest claim (rule J1)."""
+    node: int = 0
+    """The node that holds the claim, or 0 if none does."""
+    incarnation: int = 0
+    expires_us: int = 0
+    """The time from which any node may adopt the job."""
+    fraction: float | None = None
+    running_status: str = ""
+    error: JobError | None = None
+
+    @property
+    def is_finished(self) -> bool:
+        return self.status not in (Status.RUNNING, Status.PAUSED)
+
+
+decode_job: Final = msgspec.msgpack.Decoder(JobRecord).decode
+
+
+def id_key(prefix: bytes, number: int) -> bytes:
+    return prefix + number.to_bytes(8, "big")
+
+
+def state_key(job_id: int, slot: int) -> bytes:
+    return id_key(id_key(_JOB_STATE, job_id), slot)
+
+
+def state_span(job_id: int, first_slot: int) -> tuple[bytes, bytes]:
+    return state_key(job_id, first_slot), id_key(_JOB_STATE, job_id + 1)
+
+
+async def allocate_id(kv: KV) -> int:
+    """Return an id for a new job or schedule."""
+    return await take_block(kv, _NEXT_ID, 1, 1)
+
+
+def put_job(txn: Txn, record: JobRecord) -> None:
+    prefix = FINISHED_JOBS if record.is_finished else ACTIVE_JOBS
+    txn.put(id_key(prefix, record.id), msgspec.msgpack.encode(record))
+
+
+async def read_active(view: ReadView, job_id: int) -> JobRecord | None:
+    """Read the record of a job that has not ended. A transaction locks it."""
+    (row,) = await view.get([id_key(ACTIVE_JOBS, job_id)], Lock.EXCLUSIVE)
+    return None if row is None else decode_job(row)
+
+
+async def read_job(view: ReadView, job_id: int) -> JobRecord | None:
+    rows = await view.get([id_key(ACTIVE_JOBS, job_id), id_key(FINISHED_JOBS, job_id)])
+    return next((decode_job(row) for row in rows if row is not None), None)
+
+
+async def read_jobs(view: ReadView, now_us: int) -> list[JobRecord]:
+    """Read the active jobs and then the finished ones that are still kept, each with the newest first."""
+    found: list[JobRecord] = []
+    for prefix in (ACTIVE_JOBS, FINISHED_JOBS):
+        async for page in view.scan(prefix, prefix_end(prefix), reverse=True):
+            found += [decode_job(row) for _, row in page]
+    return [record for record in found if not _is_expired(record, now_us)]
+
+
+def _is_expired(record: JobRecord, now_us: int) -> bool:
+    return record.is_finished and record.finished_us < now_us - FINISHED_KEPT_US
+
+
+async def prune_finished(kv: KV, now_us: int) -> None:
+    """Delete some of the oldest records, if they have been kept long enough."""
+    oldest = kv.snapshot().scan(FINISHED_JOBS, prefix_end(FINISHED_JOBS), limit=_PRUNED_MAX)
+    keys = [key async for page in oldest for key, row in page if _is_expired(decode_job(row), now_us)]
+
+    async def delete(txn: Txn) -> None:
+        for key in keys:
+            txn.delete(key)
+        await txn.commit()
+
+    if keys:
+        await run(kv, delete)
+
+
+def mark_garbage(txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
+    for index in indexes:
+        txn.put(garbage_key(*index), b"\x01")
+
+
+async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, error: JobError | None) -> None:
+    """End a job whose record the transaction has locked."""
+    async for page in txn.scan(*state_span(record.id, GARBAGE_SLOT)):
+        for key, row in page:
+            if key == state_key(record.id, GARBAGE_SLOT) and status is not Status.SUCCEEDED:
+                mark_garbage(txn, msgspec.msgpack.decode(row, type=list[tuple[int, int]]))
+            txn.delete(key)
+    if record.type is JobType.BACKUP:
+        txn.delete(job_hold_key(record.id))
+    txn.delete(id_key(ACTIVE_JOBS, record.id))
+    record.status, record.error, record.running_status = status, error, ""
+    record.modified_us = record.finished_us = now_us
+    if status is Status.SUCCEEDED:
+        record.fraction = 1.0
+    put_job(txn, record)
+
+
+async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: str) -> JobRecord | None:
+    """Cancel, pause or resume a job, whichever node runs it, and return its record. A finished job stays as it is.
+
+    The transaction poses as the oldest, so it aborts a last step of the job that is waiting with the record locked."""
+
+    async def change(txn: Txn) -> JobRecord | None:
+        record = await read_active(txn, job_id)
+        if record is None or record.status is status:
+            return record
+        if status is Status.CANCELED:
+            await end_job(txn, record, status, now_us, JobError("57014", reason))
+        else:
+            record.status, record.modified_us, record.running_status = status, now_us, ""
+            record.node = record.expires_us = 0
+            put_job(txn, record)
+        await txn.commit()
+        return record
+
+    changed = await run(kv, change, age=(_OLDEST, id_key(b"", job_id)))
+    return changed or await read_job(kv.snapshot(), job_id)

@@ -1,0 +1,103 @@
+"""Backup schedules: their records, and the times at which they are due. Times are microseconds since the Unix epoch."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+from cronsim import CronSim, CronSimError
+
+from txndb.encoding.keys import prefix_end
+from txndb.errors import sql_error
+from txndb.sql.jobs.records import SCHEDULES, JobOwner, id_key
+from txndb.txn.api import Lock, ReadView, Txn
+
+ALWAYS: Final = "ALWAYS"
+SCHEDULES_MAX: Final = 1000
+_HOUR_US: Final = 3600 * 1_000_000
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+}
+
+
+class Schedule(msgspec.Struct, kw_only=True):
+    """One schedule. It has at most one job at a time."""
+
+    id: int
+    label: str
+    owner: JobOwner
+    created_us: int
+    command: str
+    """The statement that it runs, without its key."""
+    details: bytes
+    """The details of its jobs, which include the key."""
+    recurrence: str
+    full_backup: str
+    """The cron expression of the full backups, or `ALWAYS`."""
+    retention_us: int
+    """How long a time stays restorable, or 0 if backups are never deleted."""
+    next_run_us: int
+    is_paused: bool = False
+    last_job_id: int = 0
+
+    def next_run_after(self, now_us: int) -> int:
+        expressions = [self.recurrence] + [self.full_backup] * (self.full_backup != ALWAYS)
+        return min(next_time(expression, now_us) for expression in expressions)
+
+    def is_due(self, now_us: int) -> bool:
+        return not self.is_paused and self.next_run_us <= now_us
+
+    def needs_full(self, last_full_us: int, now_us: int) -> bool:
+        return self.full_backup == ALWAYS or next_time(self.full_backup, last_full_us) <= now_us
+
+
+decode_schedule: Final = msgspec.msgpack.Decoder(Schedule).decode
+
+
+def next_time(expression: str, after_us: int) -> int:
+    """Return the first later time that a cron expression names, in UTC. Raise 22023 for an invalid expression."""
+    fields = _NICKNAMES.get(expression.lower(), expression)
+    try:
+        if len(fields.split()) != 5:
+            raise CronSimError("Wrong number of fields")
+        found = next(CronSim(fields, datetime.fromtimestamp(after_us // 1_000_000, UTC)), None)
+        if found is None:
+            raise CronSimError("It names no time")
+    except (CronSimError, ValueError) as error:
+        hint = f"Give minute, hour, day of month, month and day of week, or one of {', '.join(_NICKNAMES)}."
+        message = f'invalid cron expression "{expression}"'
+        raise sql_error("22023", message, detail=f"{error}.", hint=hint) from None
+    return int(found.timestamp()) * 1_000_000
+
+
+def default_full_backup(recurrence: str, now_us: int) -> str:
+    """Choose how often to take full backups, from the longest of the next intervals between two runs."""
+    at, longest_us = next_time(recurrence, now_us), 0
+    for _ in range(24):
+        before, at = at, next_time(recurrence, at)
+        longest_us = max(longest_us, at - before)
+    return "@daily" if longest_us <= _HOUR_US else "@weekly" if longest_us <= 24 * _HOUR_US else ALWAYS
+
+
+def put_schedule(txn: Txn, schedule: Schedule) -> None:
+    txn.put(id_key(SCHEDULES, schedule.id), msgspec.msgpack.encode(schedule))
+
+
+def delete_schedule(txn: Txn, schedule_id: int) -> None:
+    txn.delete(id_key(SCHEDULES, schedule_id))
+
+
+async def read_schedule(view: ReadView, schedule_id: int) -> Schedule | None:
+    """Read a schedule. A transaction locks it."""
+    (row,) = await view.get([id_key(SCHEDULES, schedule_id)], Lock.EXCLUSIVE)
+    return None if row is None else decode_schedule(row)
+
+
+async def read_schedules(view: ReadView) -> list[Schedule]:
+    pages = view.scan(SCHEDULES, prefix_end(SCHEDULES))
+    return [decode_schedule(row) async for page in pages for _, row in page]
