@@ -101,6 +101,8 @@ class Since:
     """Leaseholders answer `ReadIndex`, and nodes run queries on their columnar copies for each other."""
     GOSSIP: Final = 9
     """A node probes only a few members a second, and they answer (rule F1)."""
+    CONSOLE: Final = 9
+    """Nodes answer the questions of each other's consoles, and keep copies of each other's recent figures."""
     HASH_SHARDING: Final = 9
     """The keys of an index may begin with a bucket."""
     JOBS: Final = 9

@@ -1,7 +1,6 @@
-"""The console of a real cluster, in Chromium. With TXNDB_PICTURE=docs/console.png it makes the README's picture."""
+"""The console of a real cluster and the timeline of a simulated run, in Chromium."""
 
 import json
-import os
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -18,10 +17,10 @@ from selenium.webdriver import ActionChains, Keys
 from selenium.webdriver.support.wait import WebDriverWait
 
 from txndb.sim.cli import command as sim
-from txndb.tools.bench import run_bench
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 pytestmark = pytest.mark.process
+POINTED_TIME = "return document.querySelector('.chart time').innerText"
 HOSTILE = "<img src=x onerror=alert(1)>"
 FILES = Path(__file__).parents[2] / "cluster"
 
@@ -57,20 +56,25 @@ def look_at_work(browser, cluster, home):
         conn.execute(f"ALTER TABLE \"{HOSTILE}\" SPLIT AT VALUES ('{HOSTILE}')")
         conn.execute(f"EXPLAIN (ANALYZE, TRACE) INSERT INTO \"{HOSTILE}\" VALUES (''), ('z')")
         press(browser, Keys.TAB, Keys.TAB, Keys.ENTER)
-        shows(browser, f"_pkey/{HOSTILE}", "1, 2, 3")
+        shows(browser, f"{HOSTILE}\tdefaultdb.public")
+        browser.execute_script("document.querySelector('td a').click()")
+        shows(browser, f"Ranges of {HOSTILE} (2)", f"_pkey/{HOSTILE}", "1, 2, 3")
         with psycopg.connect(cluster.nodes[1].url, application_name=HOSTILE) as holder:
             holder.execute(f'DELETE FROM "{HOSTILE}"')
             pool.submit(conn.execute, f"DELETE FROM \"{HOSTILE}\" WHERE k = 'z'")
             browser.get(home + "sessions")
             shows(browser, f"{holder.info.backend_pid}\tidle in transaction", HOSTILE)
     browser.get(home + "statements")
-    press(browser, *[Keys.TAB] * 10, Keys.ENTER)
+    browser.execute_script(
+        "[...document.querySelectorAll('summary')].find(one => one.innerText.startsWith('DELETE')).focus()"
+    )
+    press(browser, Keys.ENTER)
     shows(browser, "Scan")
     browser.execute_script("return refresh()")
     assert browser.execute_script("return document.activeElement.parentElement.open")
     for page, text in (
         ("traces", "Prepare log round"),
-        ("jobs", "None is running"),
+        ("jobs", "No job has ended"),
         ("logs", "elections won"),
         ("copies", "No query has asked for one"),
     ):
@@ -78,17 +82,16 @@ def look_at_work(browser, cluster, home):
         shows(browser, text)
     with psycopg.connect(cluster.nodes[1].url, autocommit=True, options="-c txndb.columnar=on") as conn:
         conn.execute(f'SELECT count(*) FROM "{HOSTILE}"')
-    shows(browser, f"{HOSTILE}\t{cluster.nodes[1].info.node}\tready", "100%", "0.0 MB")
+    shows(browser, f"{HOSTILE}\t{cluster.nodes[1].info.node}\tready", "100%")
 
 
 def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
         home = f"http://{cluster.nodes[0].info.http}/"
-        if picture := os.environ.get("TXNDB_PICTURE"):
-            run_bench("bank", [cluster.nodes[0].url], 8, 30, 1000)
         browser.get(home)
-        shows(browser, "Throughput", cluster.nodes[2].info.rpc)
+        browser.find_element("id", "live").click()  # A refresh would replace the chart under the pointer.
+        shows(browser, "3 of 3", cluster.nodes[2].info.rpc)
         colours = set()
         for scheme in ("dark", "light"):
             browser.execute_cdp_cmd(
@@ -97,8 +100,9 @@ def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
             )
             colours.add(browser.execute_script("return getComputedStyle(document.body).backgroundColor"))
         assert len(colours) == 2
-        if picture:
-            browser.save_screenshot(picture)
+        ActionChains(browser).move_to_element(browser.find_element("css selector", ".plot")).perform()
+        assert re.fullmatch(r"\d\d:\d\d:\d\d", browser.execute_script(POINTED_TIME))
+        browser.get(home)
         look_at_work(browser, cluster, home)
         assert browser.get_log("browser") == []
         with pytest.raises(HTTPError, match="403") as refused:
@@ -107,20 +111,48 @@ def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
         browser.get(home + "ranges")
         for node in cluster.nodes[1:]:
             node.kill()
-        shows(browser, "not serving", "1, 2 (away), 3 (away)")
+        shows(browser, "not serving", "1, 2 (down), 3 (down)")
         with pytest.raises(HTTPError, match="503") as refused:
             urlopen(home + "healthz")
         refused.value.close()
 
 
 def test_a_simulated_run_is_drawn_and_stays_the_same_run(browser, tmp_path):
-    asked = ["--seed", "3", "--seconds", "1", "--workload", "bank", "--faults", "none", "--json"]
+    asked = [
+        "--seed",
+        "3",
+        "--seconds",
+        "3",
+        "--nodes",
+        "3",
+        "--workload",
+        "bank",
+        "--faults",
+        "crash",
+        "--json",
+    ]
     runs = [
         CliRunner().invoke(sim, [*asked, *more]) for more in ((), ("--trace", str(tmp_path / "run.html")))
     ]
     assert len({json.loads(run.output)["trace_hash"] for run in runs}) == 1
     browser.get((tmp_path / "run.html").as_uri())
-    shows(browser, "COMMIT", "log round", "sync", "commit wait", "Story")
+    shows(browser, "election", "Story")
+    assert [one.text for one in browser.find_elements("css selector", "#lanes .name")] == [
+        "run",
+        "n1",
+        "n2",
+        "n3",
+    ]
+    assert browser.find_elements("css selector", "#lanes .fault.down")
+    browser.find_element("id", "only").click()
+    write = (
+        "return run.statements.find(one => one.text == 'COMMIT' && one.steps.some(s => s[1] == 'log round'))"
+    )
+    number = browser.execute_script(write)["number"]
+    browser.find_element("css selector", f"#listed [data-number='{number}']").click()
+    shows(browser, "Sent to n", "Steps")
+    assert browser.find_elements("css selector", "#lanes .round")
+    assert [line for line in browser.get_log("browser") if line["source"] == "javascript"] == []
 
 
 def test_alerts_and_dashboard_name_metrics_that_there_are(tmp_path):

@@ -1,1 +1,1 @@
-"""Read-only HTML pages: a node's web console, and drawings of traces."""
+"""Read-only HTML pages: the web console, which shows the whole cluster from any node, and the simulator's timeline."""

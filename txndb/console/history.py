@@ -1,48 +1,157 @@
-"""The recent history of a node, with one sample per second."""
+"""The last hour of each node's figures, in memory.
+
+Every node takes a sample of itself at each multiple of five seconds of its clock, so that the samples of different
+nodes cover the same interval and can be added. It also sends the sample to two other nodes. Its history therefore
+outlasts its process, and the cluster's totals for the past do not shrink when it dies.
+
+A sample has the histogram of statement durations rather than percentiles, because only histograms can be added.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
 from collections import deque
-from itertools import accumulate
+from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate, groupby, zip_longest
 from typing import Final, NamedTuple
 
+import msgspec
+
+from txndb.cluster.machines import machine_of_member
 from txndb.cluster.node import Node
+from txndb.console.peers import reachable
+from txndb.ids import NodeId
 from txndb.sql.session.statement_stats import BOUNDS_US
+from txndb.txn.recovery import gather
 
-SAMPLES: Final = 600
+Metrics = Callable[[], dict[str, float]]
+SAMPLE_US: Final = 5_000_000
+SAMPLES_MAX: Final = 3_660_000_000 // SAMPLE_US
+"""An hour, and a minute more because a chart ends at a whole step."""
+COPIES: Final = 2
+_GRACE_US: Final = 1_000_000
+"""A chart leaves out an interval that ended less than this long ago, as some nodes may not have sampled it yet."""
+_KEEP: Final = "console sample"
+_COUNTERS: Final = (
+    "txndb_statements_failed_total",
+    "txndb_elections_won_total",
+    "process_cpu_seconds_total",
+    "txndb_peer_sent_bytes_total",
+)
+_GAUGES: Final = ("process_resident_memory_bytes", "txndb_sql_connections", "txndb_leases")
 
 
-class Sample(NamedTuple):
-    """The figures of one second. Durations are in milliseconds, and up to a quarter too high."""
+class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What one node did in the `seconds` before `end_us`. The last three fields are its state at that time."""
 
-    statements: float
-    median: float
-    p99: float
-    elections: int
-    leases_lost: int
+    end_us: int
+    seconds: float
+    durations: list[int]
+    """The number of statements in each bucket of `BOUNDS_US`, up to the last one that has any."""
+    failed: float
+    elections: float
+    cpu_seconds: float
+    sent_bytes: float
+    memory_bytes: float
+    connections: float
+    leases: float
 
 
-def _quantile_ms(counts: list[int], share: float) -> float:
-    sums = list(accumulate(counts))
-    return BOUNDS_US[min(bisect_left(sums, share * sums[-1]), len(BOUNDS_US) - 1)] / 1000 if sums[-1] else 0
+class Window(NamedTuple):
+    """The time that a chart shows: `steps` intervals of `step_us`, the last of which ends at `end_us`."""
+
+    end_us: int
+    step_us: int
+    steps: int
+
+    @staticmethod
+    def before(now_us: int, length_us: int, step_us: int) -> Window:
+        return Window((now_us - _GRACE_US) // step_us * step_us, step_us, length_us // step_us)
+
+    @property
+    def ends_us(self) -> range:
+        return range(self.end_us - (self.steps - 1) * self.step_us, self.end_us + 1, self.step_us)
 
 
-async def collect_samples(node: Node, samples: deque[Sample]) -> None:
-    """Append a sample every second for as long as the node runs."""
-    store, durations, now_s = (
-        node.store,
-        node.sql.services.statements.durations,
-        asyncio.get_running_loop().time,
-    )
-    while True:
-        before, won, lost, began_s = durations[:], store.elections_won, store.leases_lost, now_s()
-        await asyncio.sleep(1)
-        counts = [now - then for now, then in zip(durations, before, strict=True)]
-        rate, median, p99 = (
-            sum(counts) / (now_s() - began_s),
-            _quantile_ms(counts, 0.5),
-            _quantile_ms(counts, 0.99),
-        )
-        samples.append(Sample(rate, median, p99, store.elections_won - won, store.leases_lost - lost))
+def add_histograms(histograms: Iterable[Sequence[int]]) -> list[int]:
+    return list(map(sum, zip_longest(*histograms, fillvalue=0)))
+
+
+def percentile_us(histogram: Sequence[int], share: float) -> float | None:
+    """Estimate a percentile by interpolation within its bucket. An empty histogram has none."""
+    sums = list(accumulate(histogram))
+    if not sums or not sums[-1]:
+        return None
+    rank = share * sums[-1]
+    bucket = bisect_left(sums, rank)
+    low, high = BOUNDS_US[bucket - 1] if bucket else 0, BOUNDS_US[min(bucket, len(BOUNDS_US) - 1)]
+    return high - (high - low) * (sums[bucket] - rank) / histogram[bucket]
+
+
+def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
+    """Combine one node's samples into at most one for each step of the window."""
+    found, ends_us = [], window.ends_us
+    for end_us, group in groupby(samples, lambda one: -(-one.end_us // window.step_us) * window.step_us):
+        if end_us in ends_us:
+            _, seconds, durations, *columns = zip(*map(msgspec.structs.astuple, group), strict=True)
+            counters, gauges = columns[: len(_COUNTERS)], columns[len(_COUNTERS) :]
+            values = (*map(sum, counters), *(column[-1] for column in gauges))
+            found.append(Sample(end_us, sum(seconds), add_histograms(durations), *values))
+    return found
+
+
+class History:
+    """The samples that one node keeps: its own, and the copies that other nodes have sent."""
+
+    def __init__(self, node: Node, metrics: Metrics) -> None:
+        self._node, self._metrics = node, metrics
+        self._samples: dict[NodeId, deque[Sample]] = {}
+        node.member_calls.answer(_KEEP, tuple[NodeId, Sample], self._keep)
+        node.spawn(self._record(), "console history")
+
+    async def read(self, window: Window) -> dict[NodeId, list[Sample]]:
+        """Return the kept samples of each node, combined into the steps of the window."""
+        found = {}
+        for node, samples in list(self._samples.items()):
+            found[node] = resample(samples, window)
+            await asyncio.sleep(0)
+        return found
+
+    async def _keep(self, news: tuple[NodeId, Sample]) -> bool:
+        self._samples.setdefault(news[0], deque(maxlen=SAMPLES_MAX)).append(news[1])
+        return True
+
+    def _totals(self) -> tuple[int, list[int], dict[str, float]]:
+        node = self._node
+        return node.env.time.monotonic_us(), node.sql.services.statements.durations[:], self._metrics()
+
+    async def _record(self) -> None:
+        node, wall_us = self._node, self._node.env.time.wall_us
+        began_us, histogram, metrics = self._totals()
+        while True:
+            # The wait is at least a second, as a timer may fire early, and rates over an instant mean little.
+            await asyncio.sleep(1 + (-wall_us() - 1_000_000) % SAMPLE_US / 1e6)
+            before = began_us, histogram, metrics
+            began_us, histogram, metrics = self._totals()
+            durations = [now - then for now, then in zip(histogram, before[1], strict=True)]
+            while durations and not durations[-1]:
+                durations.pop()
+            sample = Sample(
+                round(wall_us() / SAMPLE_US) * SAMPLE_US,
+                (began_us - before[0]) / 1e6,
+                durations,
+                *(float(metrics.get(name, 0) - before[2].get(name, 0)) for name in _COUNTERS),
+                *(float(metrics.get(name, 0)) for name in _GAUGES),
+            )
+            oldest_us = sample.end_us - SAMPLES_MAX * SAMPLE_US
+            self._samples = {one: kept for one, kept in self._samples.items() if kept[-1].end_us > oldest_us}
+            keepers = (node.node, *self._copy_holders())
+            await gather([node.member_calls.ask(one, _KEEP, (node.node, sample), bool) for one in keepers])
+
+    def _copy_holders(self) -> list[NodeId]:
+        """Choose the next members by id, on other machines where there are any."""
+        own = self._node.node
+        machines = {one.node: machine_of_member(one) for one in reachable(self._node)}
+        here = machines.pop(own, None)
+        return sorted(machines, key=lambda one: (machines[one] == here, one < own, one))[:COPIES]

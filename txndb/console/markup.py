@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from html import escape
 from importlib.resources import files
@@ -31,23 +31,49 @@ def tag(element: str, *children: object, **attributes: object) -> Html:
     return Html(f"<{element}{''.join(given)}>{_render(children)}{end}")
 
 
-def table(title: str, heads: Sequence[str], rows: Iterable[Sequence[object]], nothing: str = "None.") -> Html:
-    """Build a section with a table. A heading that begins with > marks a numeric column."""
-    kinds = ["number" if head[:1] == ">" else None for head in heads]
-    top = tag(
-        "tr",
-        [tag("th", h.lstrip(">"), scope="col", class_=kind) for h, kind in zip(heads, kinds, strict=True)],
-    )
+def state(text: str, kind: str) -> Html:
+    """Build a label whose color is that of `kind`: good, warning, bad, busy or quiet."""
+    return tag("span", text, class_=f"state {kind}")
+
+
+def share_bar(share: float, kind: str = "") -> Html:
+    """Draw a bar that fills `share` of its cell."""
+    bar = tag("rect", width=f"{min(share, 1):.1%}", height="100%", rx=2)
+    return tag("svg", bar, class_=f"share {kind}", aria_hidden="true")
+
+
+def progress_bar(share: float) -> Html:
+    return tag("label", tag("progress", value=share), f" {share:.0%}")
+
+
+def table(
+    title: str,
+    heads: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    nothing: str = "None.",
+    *,
+    note: object = "",
+    links: Mapping[str, Html] | None = None,
+) -> Html:
+    """Build a section with a table. A heading that begins with > marks a numeric column, and one with * the column
+    that takes the spare width. `links` replaces headings, and `note` explains the table."""
+    kinds = [{">": "number", "*": "wide"}.get(head[:1]) for head in heads]
+    names = [head.lstrip(">*") for head in heads]
+    top = [
+        tag("th", (links or {}).get(name, name), scope="col", class_=kind)
+        for name, kind in zip(names, kinds, strict=True)
+    ]
     body = [
         tag("tr", [tag("td", cell, class_=kind) for cell, kind in zip(row, kinds, strict=True)])
         for row in rows
     ]
-    shown = tag("table", tag("thead", top), tag("tbody", body)) if body else tag("p", nothing, class_="quiet")
-    return tag("section", tag("h2", title), shown)
-
-
-def duration(us: float) -> str:
-    return f"{us / 1000:,.2f} ms" if us < 1e6 else f"{us / 1e6:,.1f} s"
+    shown = tag("div", tag("table", tag("thead", tag("tr", top)), tag("tbody", body)), class_="scroll")
+    return tag(
+        "section",
+        tag("h2", title),
+        tag("p", note, class_="note") if note and body else "",
+        shown if body else tag("p", nothing, class_="empty"),
+    )
 
 
 @cache

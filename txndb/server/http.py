@@ -27,8 +27,8 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from txndb.console.console import PAGES, Console, path_of
 from txndb.console.markup import asset
-from txndb.console.pages import PAGES, Console, path_of
 from txndb.ids import NodeId
 from txndb.limits import HTTP_CONNECTIONS_MAX
 from txndb.platform import resident_bytes
@@ -100,10 +100,7 @@ def _console_routes(console: Console, local: bool) -> list[Route]:
         host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
         if local and not is_loopback(host):
             return PlainTextResponse("the console answers to localhost and 127.0.0.1 only\n", 403)
-        number = request.query_params.get("page", "")[:9]
-        return HTMLResponse(
-            await console.page(name, int(number) if number.isdecimal() else 1), headers=_HEADERS
-        )
+        return HTMLResponse(await console.page(name, request.query_params), headers=_HEADERS)
 
     files = {"console.css": "text/css", "console.js": "text/javascript"}
     return [

@@ -266,26 +266,28 @@ class NodeProcess:
     async def _start_http(
         self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
     ) -> str:
-        from txndb.console.pages import Console
+        from txndb.console.console import Console
         from txndb.server.http import HttpServer, HttpSource, process_metrics
         from txndb.server.siblings import Siblings
 
         transport = self._transport
         assert transport is not None
-        source = HttpSource(
-            lambda: self.serving,
-            node.status,
-            lambda: {
+
+        def metrics() -> dict[str, float]:
+            return {
                 **node.metrics(),
                 **transport.metrics(),
                 **self._metrics(),
                 **access.metrics(authenticator),
-            },
-            node.health.why_not_serving,
-            Console(node, LAST_LINES),
-        )
+            }
+
+        def all_metrics() -> dict[str, float]:
+            return {**metrics(), **process_metrics()}
+
+        console = Console(node, LAST_LINES, all_metrics)
+        source = HttpSource(lambda: self.serving, node.status, metrics, node.health.why_not_serving, console)
         if self._parent is not None and self._pg is not None:
-            siblings = Siblings(node, self._pg, lambda: {**source.metrics(), **process_metrics()})
+            siblings = Siblings(node, self._pg, all_metrics)
             source.trouble, source.metrics_by_node = siblings.why_not_serving, siblings.metrics
             if not self._parent.serves_http:
                 return ""

@@ -9,12 +9,12 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.console.drawings import traces_file
+from txndb.console.timeline import timeline_page
 from txndb.errors import ProtocolError
 from txndb.sim import replay as replays
 from txndb.sim.canaries import must_be_known
-from txndb.sim.drawn import traced
 from txndb.sim.options import FAULTS, NODES_MAX, NODES_MIN, SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, commit, replay_of, run_options, run_seeds, shrunk
 from txndb.sim.world import Report
 
@@ -68,7 +68,7 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
     is_flag=False,
     flag_value="-",
     metavar="[FILE]",
-    help="Print the story of the run; or draw its statements into an HTML file.",
+    help="Print the story of the run; or draw its timeline into an HTML file.",
 )
 @click.option("--pdb", "debug", is_flag=True, help="Stop the world at a violation, in the debugger.")
 @click.option("--shrink", is_flag=True, help="Make a failing run smaller before it is shown and saved.")
@@ -107,19 +107,15 @@ def command(
         parts=parts,
     )
     page = Path(trace) if trace and trace != "-" else None
-    if page and (seeds or replay):
-        raise click.UsageError("--trace FILE draws one run: give --seed.")
+    if page and seeds:
+        raise click.UsageError("--trace FILE draws one run: give --seed or --replay.")
     show = ResultPrinter(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
     if replay is not None:
-        failed = _replay(replay, show, debug)
+        failed = _replay(replay, page, show, debug)
     elif seeds is None:
         options = request.options(seed)
         show.head(f"seed {seed} commit {commit()}", options)
-        report, story = (
-            _drawn(page, options, parts)
-            if page
-            else run_options(options, parts, echo=show.trace, debug=debug)
-        )
+        report, story = _run_one(options, parts, page, show, debug)
         failed = show.result(options, parts, report, story, request.replay_line(seed))
     else:
         show.head(f"seeds {seeds[0]}-{seeds[-1]} commit {commit()}", None)
@@ -133,25 +129,30 @@ def command(
 sim = command
 
 
-def _drawn(page: Path, options: WorldOptions, parts: str) -> tuple[Report, list[str]]:
-    """Run one seed and write its trace page."""
-    with traced() as traces:
-        report, story = run_options(options, parts, echo=True)
+def _run_one(
+    options: WorldOptions, parts: str, page: Path | None, show: ResultPrinter, debug: bool
+) -> tuple[Report, list[str]]:
+    """Make one run, and write its timeline if there is a `page` for it."""
+    if page is None:
+        return run_options(options, parts, echo=show.trace, debug=debug)
+    with recorded() as timeline:
+        report, story = run_options(options, parts, echo=True, debug=debug)
+    title = f"Seed {report.seed}: {options.workload} on {options.nodes} nodes"
     try:
-        page.write_text(traces_file(f"Seed {report.seed}: {options.workload}", traces, story), "utf-8")
+        page.write_text(timeline_page(title, timeline, story, report.violation), "utf-8")
     except OSError as error:
         raise click.FileError(str(page), error.strerror) from None
     return report, story
 
 
-def _replay(path: Path, show: ResultPrinter, debug: bool) -> int:
+def _replay(path: Path, page: Path | None, show: ResultPrinter, debug: bool) -> int:
     """Run a replay file, and return 1 if it ends in a violation."""
     try:
         replay = replays.load(path)
     except (OSError, ProtocolError) as error:
         raise click.ClickException(str(error)) from error
     show.head(f"replay {path} made at commit {replay.commit}, commit {commit()}", replay.options)
-    report, story = run_options(replay.options, replay.parts, echo=show.trace, debug=debug)
+    report, story = _run_one(replay.options, replay.parts, page, show, debug)
     if not show.as_json and report.trace_hash != replay.trace_hash:
         click.echo("the run is not the one that was recorded: the code has changed since")
     return show.result(replay.options, replay.parts, report, story, f"txndb sim --replay {path}")

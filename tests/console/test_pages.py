@@ -1,0 +1,176 @@
+"""The console's pages on simulated clusters."""
+
+from __future__ import annotations
+
+import html
+import re
+from asyncio import Task
+
+import pytest
+
+from tests.cluster.leaseworld import dispose_worlds
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.console.console import PAGES, Console
+from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
+from txndb.sql.session.statement_stats import BOUNDS_US
+from txndb.versions import Since
+
+
+class ConsoleWorld(PlaceWorld):
+    """Every node has a console, unless it is among the `older` ones."""
+
+    def __init__(self, *arguments, older=(), **settings):
+        self._older, self.consoles = older, {}
+        super().__init__(*arguments, **settings)
+
+    def join(self, number):
+        if number in self._older:
+            self.hosts[number - 1].binary_version = Since.CONSOLE - 1
+        super().join(number)
+        if number not in self._older:
+            self.consoles[number] = self.inside(number, self._open(self.node(number)))
+
+    async def _open(self, node):
+        return Console(node, [f"2026-01-01T00:00:0{node.node}.000Z <b>hello from {node.node}"], node.metrics)
+
+    def inside(self, number, work, bound_s=60.0):
+        return self.finish(self.hosts[number - 1].incarnation.spawn(work), bound_s)
+
+    def html(self, name, bound_s=0.6, **options):
+        first = min(self.consoles)
+        return self.inside(first, self.consoles[first].page(name, options), bound_s)
+
+    def text(self, name, bound_s=0.6, **options):
+        """Returns what the first console's page says, with a bar after each cell."""
+        page = self.html(name, bound_s, **options).replace("</td>", " | ").replace("</thead>", " / ")
+        return html.unescape(" ".join(re.sub("<[^>]*>", "", page.partition("<main>")[2]).split()))
+
+    def lines(self, title, **options):
+        """Returns the points of each line of a chart, as they are shown under the pointer."""
+        chart = (
+            self.html("overview", **options).partition(f"<h2>{title} <small")[2].partition("</section>")[0]
+        )
+        found = re.findall(r'</i>([\w ]+) <b data-values="([^"]*)"', chart)
+        return {name: values.split("|") for name, values in found}
+
+    def record(self, number, count, spent_us):
+        for _ in range(count):
+            self.node(number).sql.services.statements.count(0, 0, "SELECT", None, spent_us, failed=False)
+
+    def next_sample(self):
+        """Waits until the charts have one more point."""
+        self.wait(2 + -self.node(1).env.time.wall_us() % SAMPLE_US / 1e6)
+
+
+@pytest.fixture(autouse=True)
+def _worlds_end():
+    yield
+    dispose_worlds()
+
+
+def test_charts_add_histograms_and_keep_the_history_of_a_dead_node():
+    world = ConsoleWorld()
+    world.next_sample()
+    world.record(2, 995, 1000)
+    world.record(3, 5, 2_000_000)
+    world.next_sample()
+    assert float(world.lines("Statements")["all nodes"][-1]) == pytest.approx(200, rel=0.01)
+    # Only half a percent are slow, so the cluster's 99th percentile is about 1 ms, and not the mean of the nodes'.
+    assert re.fullmatch(r"1\.\d+ ms", world.lines("Latency, 99th percentile")["all nodes"][-1])
+    by_node = {name: line[-1] for name, line in world.lines("Latency, 99th percentile", by="node").items()}
+    assert re.fullmatch(r"– 1\.\d+ ms 2\.\d+ s", " ".join(by_node.values()))
+    before = world.lines("Statements")["all nodes"][-1]
+    world.hosts[1].kill()
+    world.next_sample()
+    assert world.lines("Statements")["all nodes"][-2:] == [before, "0"]
+    assert world.lines("Statements", by="node")["node 2"][-1] == "–"
+    assert len(world.lines("Statements", window="1h")["all nodes"]) == 120
+
+
+def test_the_kept_samples_fill_an_hour():
+    now_us = 10**15 + 29_000_000
+    ends_us = range(now_us // SAMPLE_US * SAMPLE_US, 0, -SAMPLE_US)[:SAMPLES_MAX][::-1]
+    samples = [Sample(end_us, 5, [1, 2], 1, 0, 0, 0, end_us, 0, 0) for end_us in ends_us]
+    window = Window.before(now_us, 3_600_000_000, 30_000_000)
+    assert resample(samples, window) == [
+        Sample(us, 30, [6, 12], 6, 0, 0, 0, us, 0, 0) for us in window.ends_us
+    ]
+
+
+def test_percentiles_at_the_ends_of_the_histogram():
+    assert percentile_us([], 0.5) is percentile_us([0, 0], 0.5) is None
+    assert percentile_us([4], 0.5) == BOUNDS_US[0] / 2
+    assert percentile_us([0] * len(BOUNDS_US) + [1], 0.99) == BOUNDS_US[-1]
+
+
+def test_nodes_are_called_by_their_state():
+    world = ConsoleWorld(5)
+
+    def says(pattern):
+        world.until(lambda: re.search(pattern, world.text("overview", 3)), step_s=1)
+
+    world.sql("ALTER NODE 2 DRAIN")
+    says(r"2 \| drained \|")
+    world.node(3).placement.store_pool.stopping = True  # As after SIGTERM.
+    says(r"3 \| draining \|")
+    world.node(3).placement.store_pool.stopping = False
+    world.sql("SET CLUSTER SETTING node_dead_after = '8s'")
+    world.hosts[3].kill()
+    says(r"4 \| silent for \d s")
+    says(r"4 of 5.*1 dead.*4 \| dead silent for")
+    world.sql("ALTER NODE 5 DECOMMISSION")
+    assert "5 | decommissioning |" in world.text("overview")
+    says(r"3 of 4.*5 \| decommissioned \|")
+
+
+def test_tables_ranges_and_statements_of_other_nodes():
+    world = ConsoleWorld(ranges=3, rebalance=False)
+    world.wait(5)  # The load of the set-up fades.
+    for number, calls in ((2, 40), (3, 20)):
+        world.execute(world.connect(number), *["SELECT v FROM t WHERE k = 99 AND v <> 'secret'"] * calls)
+    world.wait(1)
+    assert re.search(r"Hot ranges.*?share / 3 \| /t/t_pkey/66 \| t \|", world.text("ranges"))
+    ((size,),) = world.sql("SELECT pg_total_relation_size('t')")
+    assert f"t | defaultdb.public | healthy | 3 | 100 | 0 B | {size / 1024:.3g} kB" in world.text("tables")
+    statements = world.text("statements", sort="calls")
+    assert re.search(r"/ SELECT v FROM t [^|]*Index Scan[^|]*plan on node 2 \| 60 \| 0 \| 60 \|", statements)
+    assert "secret" not in statements
+    world.at(3, "EXPLAIN (ANALYZE, TRACE) UPDATE t SET v = 'secret' WHERE k = 1")
+    assert "log round" in (traces := world.text("traces")) and "secret" not in traces
+    assert re.findall(r"<b>hello from (\d)", world.text("logs")) == ["3", "2", "1"]
+    assert re.findall(r"<b>hello from (\d)", world.text("logs", node="2")) == ["2"]
+    for name in PAGES:
+        for value in ("<b>", "²", "9" * 30, "-1", "0"):
+            options = dict.fromkeys(("page", "sort", "table", "by", "window", "node"), value)
+            assert "<b>" not in world.html(name, **options).partition("<main>")[2].replace("</h2><b>", "")
+
+
+def test_jobs_are_listed_while_they_run_and_afterwards():
+    world = ConsoleWorld()
+    world.at(2, "CREATE INDEX CONCURRENTLY ON t (v)")
+    assert world.refusal('CREATE UNIQUE INDEX CONCURRENTLY "<u>" ON t (v)')[0] == "23505"
+    world.start(world.connect(3).execute("CREATE INDEX CONCURRENTLY ON t (v, k)")).add_done_callback(
+        Task.exception
+    )
+    world.until(lambda: world.node(3).sql.services.jobs.claims, 1, 0.0002)
+    world.hosts[2].kill()
+    active, _, finished = world.text("jobs").partition("Finished (2)")
+    assert re.search(r"ON t \(v, k\).* \| running \| root \|", active)
+    assert re.search(r'"<u>" ON t \(v\)23505: .* \| failed \|.* ON t \(v\) \| succeeded \|', finished)
+    world.until(lambda: "Finished (3)" in world.text("jobs"), step_s=2)
+    world.hosts[1].kill()
+    world.wait(6)
+    assert re.search(r"last read at .*Finished \(3\)", world.text("jobs"))
+
+
+def test_pages_work_with_an_older_node_and_without_a_quorum():
+    world = ConsoleWorld(ranges=2, older=[1])
+    assert "Missing: the figures of node 1 (older version)." in world.text("overview")
+    assert "t | defaultdb.public | healthy | 2 |" in world.text("tables")
+    for host in world.hosts[::2]:
+        host.incarnation.pause()
+    for name in PAGES:
+        world.text(name, 3.1)
+    assert "node 3 (no answer) and node 1 (older version)" in world.text("statements")
+    assert "not serving" in world.text("overview")
+    assert "t | defaultdb.public | no quorum | 2 |" in world.text("tables")

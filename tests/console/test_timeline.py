@@ -1,0 +1,40 @@
+"""What the timeline of a simulated run says about its statements."""
+
+from __future__ import annotations
+
+import json
+import re
+
+from txndb.console.timeline import Statement, Timeline, timeline_page
+from txndb.sim.recording import recorded
+from txndb.sim.run import NODE_PARTS, Request, run_options
+
+
+def test_slow_statements_have_causes_and_the_run_is_unchanged():
+    options = Request("crash,net,disk,clock", "bank", 3, 5.0).options(2)
+    with recorded() as timeline:
+        report, _ = run_options(options, NODE_PARTS)
+    assert report.trace_hash == run_options(options, NODE_PARTS)[0].trace_hash
+    timeline.explain()
+    marks, statements = timeline.marks, timeline.statements
+    assert [one.start_us for one in statements] == sorted(one.start_us for one in statements)
+    assert all(0 <= one.start_us <= one.end_us <= timeline.end_us for one in (*marks, *statements))
+    causes = {marks[index].kind for one in statements if one.is_slow for index in one.causes}
+    assert {"down", "network", "election"} <= causes
+    assert all(one.waited_for for one in statements if one.is_slow)
+    reset = [one for one in statements if one.error == "connection reset"]
+    assert reset
+    for one in reset:
+        assert any(
+            marks[index].lane == one.lane and marks[index].kind in ("down", "starting")
+            for index in one.causes
+        )
+    assert any(step.lane != one.lane for one in statements for step in one.steps)
+
+
+def test_no_text_ends_the_script():
+    timeline, hostile = Timeline(), "</script><img src=x>"
+    timeline.statements.append(Statement(1, 1, hostile, hostile, 0, 10))
+    page = timeline_page(hostile, timeline, [hostile], hostile)
+    assert "<img" not in page
+    assert json.loads(re.findall(r'id="run">(.*?)</script>', page)[0])["statements"][0]["text"] == hostile

@@ -1,0 +1,87 @@
+"""The pages of sessions and of logs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from txndb.cluster.node import Node
+from txndb.console.markup import Html, state, table, tag
+from txndb.console.peers import ask_all
+from txndb.console.query import ROWS, Query
+from txndb.console.units import duration
+
+_LOG: Final = "console log"
+_SESSION_STATES: Final = {"active": "busy", "idle": "quiet"}
+
+
+class ActivityPages:
+    """Renders the pages. `log` holds this node's most recent log lines, which other nodes may ask for."""
+
+    def __init__(self, node: Node, log: Iterable[str]) -> None:
+        self._node, self._log = node, log
+        node.member_calls.answer(_LOG, int, self._on_log)
+
+    async def sessions(self, query: Query) -> object:
+        survey = await self._node.sql.services.sessions.survey()
+        now_us, by_pid = self._node.env.time.wall_us(), {one.process_id: one for one in survey.sessions}
+        pairs = [(pid, other) for pid, others in survey.blocking().items() for other in others]
+        waits = [
+            (
+                pid,
+                tag("code", by_pid[pid].query),
+                duration(now_us - by_pid[pid].query_us),
+                other,
+                _session_state(by_pid[other].state),
+            )
+            for pid, other in pairs[:ROWS]
+        ]
+        shown, pages = query.paginate(sorted(survey.sessions, key=lambda one: one.transaction_us or now_us))
+        rows = [
+            (
+                one.process_id,
+                f"{one.user}@{one.database}",
+                one.application,
+                _session_state(one.state),
+                duration(max(0, now_us - one.transaction_us)) if one.transaction_us else "–",
+                tag("code", one.query),
+            )
+            for one in shown
+        ]
+        wait_heads = ">pid", "*statement", ">running for", ">blocked by", "which is"
+        heads = ">pid", "user", "application", "state", ">transaction age", "*last statement"
+        title, note = f"Sessions of all nodes ({len(by_pid):,})", "The oldest transaction comes first."
+        return (
+            table("Lock waits", wait_heads, waits, "No session is waiting for a lock."),
+            table(title, heads, rows, "No client is connected.", note=note),
+            pages,
+        )
+
+    async def _on_log(self, count: int) -> list[str]:
+        return list(self._log)[-count:]
+
+    async def logs(self, query: Query) -> object:
+        # One line more than the pages so far can hold shows whether there is a next page.
+        answers = await ask_all(self._node, _LOG, max(1, query.number("page")) * ROWS + 1, list[str])
+        choices = {"all": "All nodes"} | {str(node): f"Node {node}" for node in answers.by_node}
+        chosen = query.choice("node", choices)
+        lines = [
+            (line.partition(" "), node)
+            for node, log in answers.by_node.items()
+            if chosen in ("all", str(node))
+            for line in reversed(log)
+        ]
+        shown, pages = query.paginate(sorted(lines, key=lambda one: one[0][0], reverse=True), is_open=True)
+        rows = [
+            (tag("time", stamp.replace("T", " ").rstrip("Z")), node, text) for (stamp, _, text), node in shown
+        ]
+        return (
+            tag("div", query.switch("node", choices, "nodes"), class_="controls"),
+            answers.notice("log"),
+            table("Recent events", ("time (UTC)", ">node", "*message"), rows),
+            pages,
+        )
+
+
+def _session_state(text: str) -> Html:
+    return state(text, _SESSION_STATES.get(text, "warning"))

@@ -1,0 +1,79 @@
+"""The catalog and the sizes of tables, as far as they can be read."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from txndb.cluster.node import Node
+from txndb.console.background import BackgroundRead
+from txndb.errors import TxndbError
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import load_catalog, read_version
+
+_MEASURE_TIMEOUT_S: Final = 5.0
+_REMEASURE_US: Final = 30_000_000
+_TABLES_PER_RUN: Final = 100
+
+
+class TableSize(NamedTuple):
+    """The bytes of a table's primary index, which holds its rows, and of its other indexes."""
+
+    data_bytes: int
+    index_bytes: int
+
+
+class CatalogReader:
+    """Reads the catalog and measures tables for the pages of one node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._catalog = Catalog(0, ())
+        self._sizes: dict[int, TableSize] = {}
+        self._measured_us: dict[int, int] = {}
+        self._loading, self._measuring = BackgroundRead(node, self._load), BackgroundRead(node, self._measure)
+
+    async def catalog(self) -> Catalog:
+        await self._loading.refresh()
+        return self._catalog
+
+    async def _load(self) -> None:
+        now = self._node.snapshot()
+        if (version := await read_version(now)) != self._catalog.version:
+            self._catalog = await load_catalog(now, version)
+
+    async def sizes(self) -> dict[int, TableSize]:
+        """Return the sizes of all tables that have been measured, by id, as `pg_total_relation_size` measures them."""
+        await self._measuring.refresh()
+        return self._sizes
+
+    async def _measure(self) -> None:
+        """Measure the tables whose sizes are oldest. This reads the first entries of each index."""
+        tables = stored_tables(self._catalog)
+        now_us, service = self._node.env.time.monotonic_us, self._node.sql.services.statistics
+        never_us = now_us() - _REMEASURE_US
+        self._measured_us = {table.id: self._measured_us.get(table.id, never_us) for table in tables}
+        self._sizes = {key: size for key, size in self._sizes.items() if key in self._measured_us}
+        due = [table for table in tables if self._measured_us[table.id] <= never_us]
+        for table in sorted(due, key=lambda table: self._measured_us[table.id])[:_TABLES_PER_RUN]:
+            self._measured_us[table.id] = now_us()
+            with suppress(TxndbError, TimeoutError):
+                async with asyncio.timeout(_MEASURE_TIMEOUT_S):
+                    data, *others = [
+                        sum(await service.index_bytes(None, table, one)) for one in table.all_indexes
+                    ]
+                self._sizes[table.id] = TableSize(data, sum(others))
+            await asyncio.sleep(0)
+
+
+def stored_tables(catalog: Catalog) -> list[TableDesc]:
+    """Return the tables that store rows, in key order. A partitioned table stores its rows in its partitions."""
+    tables = (one for database in catalog.databases() for one in catalog.tables(database.id))
+    return sorted((one for one in tables if not one.strategy), key=lambda one: one.id)
+
+
+def name_of(catalog: Catalog, object_id: int) -> str:
+    """Return the name of a database, a schema or a table, or its id if the catalog does not have it."""
+    return getattr(catalog.by_id(object_id), "name", str(object_id))

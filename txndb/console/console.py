@@ -1,0 +1,77 @@
+"""The web console: its pages, and the frame around them.
+
+Any node shows the whole cluster. Pages are made from what the other nodes answer directly (`txndb.console.peers`),
+not from SQL, so they also work while the cluster has no quorum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final
+
+from txndb.cluster.node import Node
+from txndb.console.activity import ActivityPages
+from txndb.console.catalog import CatalogReader
+from txndb.console.data import DataPages
+from txndb.console.history import Metrics
+from txndb.console.jobs import JobsPage
+from txndb.console.markup import Html, document, state, tag
+from txndb.console.overview import Overview
+from txndb.console.query import Query
+from txndb.console.statements import StatementPages
+
+PAGES: Final = ("overview", "tables", "ranges", "statements", "sessions", "jobs", "traces", "copies", "logs")
+_STALE: Final = "This node does not answer, so the page is out of date."
+
+
+def path_of(page: str) -> str:
+    return "/" if page == PAGES[0] else f"/{page}"
+
+
+class Console:
+    """The console of one node. `log` holds the node's most recent log lines, and `metrics` is what /metrics shows."""
+
+    def __init__(self, node: Node, log: Iterable[str], metrics: Metrics) -> None:
+        self._node = node
+        reader = CatalogReader(node)
+        data, statements, activity = (
+            DataPages(node, reader),
+            StatementPages(node, reader),
+            ActivityPages(node, log),
+        )
+        self._pages: dict[str, Callable[[Query], Awaitable[object]]] = {
+            "overview": Overview(node, metrics).page,
+            "tables": data.tables,
+            "ranges": data.ranges,
+            "statements": statements.statements,
+            "sessions": activity.sessions,
+            "jobs": JobsPage(node).page,
+            "traces": statements.traces,
+            "copies": data.copies,
+            "logs": activity.logs,
+        }
+
+    async def page(self, name: str, options: Mapping[str, str]) -> str:
+        """Render one of `PAGES`, with the options from its URL."""
+        node, content = self._node, await self._pages[name](Query(options))
+        why = node.health.why_not_serving()
+        serving = state(f"not serving: {why}", "bad") if why else ""
+        troubles = [tag("li", text[:1].upper() + text[1:]) for text in node.health.troubles.values()]
+        main = tag(
+            "main",
+            tag("h1", f"{name.title()} ", tag("small", f"as seen from node {node.node} "), serving),
+            tag("ul", troubles, class_="trouble") if troubles else "",
+            content,
+        )
+        head = tag("link", rel="stylesheet", href="/console.css"), tag("script", src="/console.js", defer="")
+        stale = tag("p", _STALE, id="silent", class_="trouble", role="alert", hidden="")
+        return document(f"{name.title()} · txndb", head, _header(name), stale, main)
+
+
+def _header(current: str) -> Html:
+    links = [
+        tag("a", name.title(), href=path_of(name), aria_current="page" if name == current else None)
+        for name in PAGES
+    ]
+    live = tag("label", tag("input", type="checkbox", id="live", checked=""), " Auto-refresh")
+    return tag("header", tag("b", "txndb"), tag("nav", links, aria_label="console"), live)

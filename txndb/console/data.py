@@ -1,0 +1,216 @@
+"""The pages about stored data: tables, ranges and columnar copies."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from txndb.cluster.columnar.copies import CopyReport
+from txndb.cluster.node import Node
+from txndb.cluster.placement.inventory import ReplicaReport, collect_inventories, ranges_of
+from txndb.console.catalog import CatalogReader, TableSize, name_of, stored_tables
+from txndb.console.markup import Html, progress_bar, share_bar, state, table, tag
+from txndb.console.query import Query
+from txndb.console.units import size
+from txndb.encoding.keys import TABLES, prefix_end, table_prefix
+from txndb.ids import RangeId
+from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.spans import key_text
+
+HOT_RANGES: Final = 5
+_KEY_CHARS: Final = 200
+_TABLES_NAMED: Final = 3
+_HEALTH: Final = (("no quorum", "bad"), ("under-replicated", "warning"), ("healthy", "good"))
+
+
+class _Range(NamedTuple):
+    """A range, with the report of its leader if one has answered. `health` is an index into `_HEALTH`."""
+
+    descriptor: RangeDescriptor
+    leader: ReplicaReport | None
+    health: int
+
+    @property
+    def load(self) -> int:
+        return self.leader.load if self.leader else 0
+
+    @property
+    def size_bytes(self) -> int:
+        return self.leader.size_bytes if self.leader else 0
+
+
+class _Table(NamedTuple):
+    descriptor: TableDesc
+    rows: int
+    size: TableSize | None
+    ranges: Sequence[_Range]
+
+
+_RANGE_ORDERS: Final[dict[str, Callable[[_Range], Any]]] = {
+    "state": lambda one: one.health,
+    "size": lambda one: -one.size_bytes,
+    "requests/s": lambda one: -one.load,
+}
+_TABLE_ORDERS: Final[dict[str, Callable[[_Table], Any]]] = {
+    "size": lambda one: -sum(one.size or ()),
+    "table": lambda one: one.descriptor.name,
+    "rows": lambda one: -one.rows,
+    "ranges": lambda one: -len(one.ranges),
+}
+
+
+def _ranges_of_table(ranges: Sequence[_Range], table_id: int) -> Sequence[_Range]:
+    start = table_prefix(table_id)
+    first = bisect_right(ranges, start, key=lambda one: one.descriptor.end)
+    return ranges[first : bisect_left(ranges, prefix_end(start), key=lambda one: one.descriptor.start)]
+
+
+def _table_link(one: TableDesc) -> Html:
+    return tag("a", one.name, href=f"/ranges?table={one.id}")
+
+
+def _contents(tables: Sequence[TableDesc], one: RangeDescriptor) -> list[object]:
+    """Name the tables whose keys a range covers."""
+    first = bisect_right(tables, one.start, key=lambda table: prefix_end(table_prefix(table.id)))
+    end = bisect_left(tables, one.end, key=lambda table: table_prefix(table.id))
+    names: list[object] = ["the catalog"] * (one.start < TABLES)
+    names += map(_table_link, tables[first : min(end, first + _TABLES_NAMED)])
+    if end - first > _TABLES_NAMED:
+        names.append(f"{end - first - _TABLES_NAMED:,} more")
+    return [(", " * bool(at), name) for at, name in enumerate(names)] or ["–"]
+
+
+def _start_key(catalog: Catalog, one: RangeDescriptor) -> Html:
+    return tag("code", "/" if one.start < TABLES else (key_text(catalog, one.start) or "")[:_KEY_CHARS])
+
+
+class DataPages:
+    """Renders the pages from what the leaders of ranges report, and from this node's range cache."""
+
+    def __init__(self, node: Node, reader: CatalogReader) -> None:
+        self._node, self._reader = node, reader
+
+    async def _ranges(self) -> list[_Range]:
+        """Return all ranges in key order. No range is woken for this."""
+        node, leaders = self._node, dict[RangeId, ReplicaReport]()
+        led = (one for part in await collect_inventories(node) for one in part.held if one.leads)
+        leaders.update((one.range_id, one) for one in sorted(led, key=lambda one: one.term))
+        descriptors = node.cache.descriptors()
+        cached = {(one.range_id, one.generation) for one in descriptors}
+        reported = (one.descriptor for one in leaders.values() if one.descriptor is not None)
+        if news := [one for one in reported if (one.range_id, one.generation) not in cached]:
+            descriptors = ranges_of([], [*news, *descriptors])
+        stopped, short = node.health.ranges()
+        health = {one.range_id: 1 for one in short} | {one.range_id: 0 for one in stopped}
+        return [_Range(one, leaders.get(one.range_id), health.get(one.range_id, 2)) for one in descriptors]
+
+    async def tables(self, query: Query) -> object:
+        catalog, statistics = await self._reader.catalog(), self._node.sql.services.statistics.cache
+        stored, ranges = stored_tables(catalog), await self._ranges()
+        sizes = await self._reader.sizes()
+        tables = [
+            _Table(one, statistics.summary(one.id).rows, sizes.get(one.id), _ranges_of_table(ranges, one.id))
+            for one in stored
+        ]
+        tables.sort(key=_TABLE_ORDERS[query.choice("sort", _TABLE_ORDERS)])
+        (shown, pages), largest = query.paginate(tables), max(map(sum, sizes.values()), default=0)
+        rows = [
+            (
+                _table_link(one.descriptor),
+                f"{name_of(catalog, one.descriptor.database_id)}.{name_of(catalog, one.descriptor.schema_id)}",
+                state(*_HEALTH[min((part.health for part in one.ranges), default=2)]),
+                f"{len(one.ranges):,}",
+                f"{max(one.rows, 0):,}",
+                *((size(one.size.index_bytes), size(sum(one.size))) if one.size else ("–", "–")),
+                share_bar(sum(one.size or ()) / (largest or 1)),
+            )
+            for one in shown
+        ]
+        heads = "table", "schema", "state", ">ranges", ">rows", ">indexes", ">size", ""
+        note = "Estimates. The size is that of one replica, with indexes and without old versions."
+        nothing = "There are no tables." if catalog.version else "The catalog cannot be read now."
+        links = query.sort_links(_TABLE_ORDERS)
+        return table(f"All tables ({len(tables):,})", heads, rows, nothing, note=note, links=links), pages
+
+    async def ranges(self, query: Query) -> object:
+        catalog, ranges = await self._reader.catalog(), await self._ranges()
+        tables, title, back = stored_tables(catalog), "All ranges", Html()
+        if table_id := query.number("table"):
+            ranges = list(_ranges_of_table(ranges, table_id)) if catalog.by_id(table_id) else []
+            title = f"Ranges of {name_of(catalog, table_id)}"
+            back = tag("p", tag("a", "Show the ranges of all tables", href="/ranges"), class_="controls")
+        shown, pages = query.paginate(sorted(ranges, key=_RANGE_ORDERS[query.choice("sort", _RANGE_ORDERS)]))
+        present = self._node.health.present()
+        rows = [
+            (
+                one.descriptor.range_id,
+                _start_key(catalog, one.descriptor),
+                _contents(tables, one.descriptor),
+                state(*_HEALTH[one.health]),
+                [
+                    (
+                        ", " * bool(at),
+                        holder if holder in present else tag("span", f"{holder} (down)", class_="bad"),
+                    )
+                    for at, holder in enumerate(sorted(one.descriptor.nodes()))
+                ],
+                *_leader_cells(one.leader),
+            )
+            for one in shown
+        ]
+        heads = ">range", "start key", "holds", "state", "replicas", ">leaseholder", ">size", ">requests/s"
+        links = query.sort_links(_RANGE_ORDERS)
+        listing = table(f"{title} ({len(ranges):,})", (*heads, ">term", ">applied"), rows, links=links)
+        return back, self._hot_ranges(catalog, tables, ranges), listing, pages
+
+    def _hot_ranges(self, catalog: Catalog, tables: Sequence[TableDesc], ranges: Sequence[_Range]) -> Html:
+        hot = sorted((one for one in ranges if one.load), key=lambda one: -one.load)
+        total = sum(one.load for one in hot)
+        rows = [
+            (
+                one.descriptor.range_id,
+                _start_key(catalog, one.descriptor),
+                _contents(tables, one.descriptor),
+                _leader_cells(one.leader)[0],
+                f"{one.load:,}",
+                f"{one.load / total:.0%}",
+                share_bar(one.load / total, "hot"),
+            )
+            for one in hot[:HOT_RANGES]
+        ]
+        note = "Requests at the leaseholder, averaged over a few seconds."
+        if split_load := self._node.policy.settings.range_split_load:
+            note += f" A range that stays above {split_load:,} is split, if a key divides its load."
+        heads = ">range", "start key", "holds", ">leaseholder", ">requests/s", ">share", ""
+        return table("Hot ranges", heads, rows, "No range is getting requests.", note=note)
+
+    async def copies(self, query: Query) -> object:
+        catalog, columnar = await self._reader.catalog(), self._node.sql.columnar
+        shown, pages = query.paginate(
+            sorted(await columnar.reports(), key=lambda one: (one.table_id, one.node))
+        )
+        heads = "table", ">node", "state", "progress", ">versions", ">pending", ">size", "why it was dropped"
+        obstacle = columnar.obstacle()
+        nothing = f"This node keeps none: {obstacle}." if obstacle else "No query has asked for one."
+        return table("Columnar copies", heads, [_copy_row(catalog, one) for one in shown], nothing), pages
+
+
+def _leader_cells(leader: ReplicaReport | None) -> tuple[object, ...]:
+    if leader is None:
+        return ("–",) * 5
+    load = (
+        tag("span", "asleep", class_="quiet") if leader.quiesced and not leader.load else f"{leader.load:,}"
+    )
+    return node_of(leader.replica), size(leader.size_bytes), load, leader.term, f"{leader.applied:,}"
+
+
+def _copy_row(catalog: Catalog, copy: CopyReport) -> tuple[object, ...]:
+    name = name_of(catalog, copy.table_id)
+    label = state(copy.state, {"ready": "good", "dropped": "bad"}.get(copy.state, "busy"))
+    if copy.size_bytes is None:
+        return name, copy.node, label, "", "", "", "", copy.detail or ""
+    sizes = f"{copy.versions:,}", f"{copy.pending_versions:,}", size(copy.size_bytes)
+    return name, copy.node, label, progress_bar(copy.progress or 0), *sizes, ""

@@ -1,0 +1,73 @@
+"""Asks the consoles of all nodes a question. A page shows the answers that come, and names the nodes that gave none.
+
+A node that is known to be silent or to run an older version is not asked, so only one that has just stopped can delay
+a page, by the timeout of a member call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from txndb.cluster.node import Node
+from txndb.cluster.policy import DecommissionStage
+from txndb.cluster.wire.messages import Member
+from txndb.console.markup import Html, tag
+from txndb.ids import NodeId
+from txndb.txn.recovery import gather
+from txndb.versions import Since
+
+T = TypeVar("T")
+_NAMED_MAX: Final = 8
+
+
+class Answers(NamedTuple, Generic[T]):
+    """The answers to one question, and the nodes without one."""
+
+    by_node: dict[NodeId, T]
+    silent: list[NodeId]
+    older: list[NodeId]
+
+    def notice(self, what: str) -> Html:
+        """Say which nodes' `what` is missing from the page, if any."""
+        reasons = ((self.silent, "no answer"), (self.older, "older version"))
+        parts = [f"{nodes_text(nodes)} ({reason})" for nodes, reason in reasons if nodes]
+        return (
+            tag("p", f"Missing: the {what} of {' and '.join(parts)}.", class_="notice") if parts else Html()
+        )
+
+
+def nodes_text(nodes: Iterable[int]) -> str:
+    """Name some nodes, as in "nodes 1, 2"."""
+    ids = sorted(nodes)
+    more = f" and {len(ids) - _NAMED_MAX} more" if len(ids) > _NAMED_MAX else ""
+    return f"node{'s' * (len(ids) != 1)} {', '.join(map(str, ids[:_NAMED_MAX]))}{more}"
+
+
+def members_of(node: Node) -> list[Member]:
+    """Return the members that are not decommissioned, by id."""
+    members = (one for one in node.all_members() if node.policy.stage(one.node) < DecommissionStage.REFUSED)
+    return sorted(members, key=lambda one: one.node)
+
+
+def reachable(node: Node) -> list[Member]:
+    """Return the members whose consoles may be asked, this one included."""
+    present = node.health.present()
+    return [
+        one
+        for one in members_of(node)
+        if one.node == node.node or (one.node in present and one.binary_version >= Since.CONSOLE)
+    ]
+
+
+async def ask_all(node: Node, subject: str, question: object, answer: type[T]) -> Answers[T]:
+    """Ask all nodes at once."""
+    asked = [one.node for one in reachable(node)]
+    answers = await gather([node.member_calls.ask(one, subject, question, answer) for one in asked])
+    by_node = {one: told for one, told in zip(asked, answers, strict=True) if told is not None}
+    missing = [one for one in members_of(node) if one.node not in by_node]
+    return Answers(
+        by_node,
+        [one.node for one in missing if one.binary_version >= Since.CONSOLE],
+        [one.node for one in missing if one.binary_version < Since.CONSOLE],
+    )
