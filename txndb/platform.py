@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import io
 import os
 import select
 import socket
@@ -39,6 +40,13 @@ def check_nodes_can_run() -> None:
 @cache
 def _libc() -> Any:
     return ctypes.CDLL(None, use_errno=True)
+
+
+def use_utf8_for_pipes() -> None:
+    """Make redirected output UTF-8. Windows would use a code page that cannot hold all text."""
+    for stream in (sys.stdout, sys.stderr) if WINDOWS else ():
+        if isinstance(stream, io.TextIOWrapper) and not stream.isatty():
+            stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 # Files

@@ -1,11 +1,11 @@
 # Build from the repository's top: docker build -f cluster/compose/Dockerfile -t txndb .
 FROM python:3.11-slim
 RUN apt-get update && apt-get install -y --no-install-recommends '^libicu[0-9]+$' && rm -r /var/lib/apt/lists
-RUN useradd --create-home --uid 1000 txndb && install -d -o txndb -m 700 /data /ca && install -d -o txndb /certs
+RUN useradd --create-home --uid 1000 txndb && install -d -o txndb -m 700 /data /ca /backups && install -d -o txndb /certs
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY txndb ./txndb
-RUN pip install --no-cache-dir -c constraints.txt '.[columns]'
+RUN pip install --no-cache-dir -c constraints.txt '.[columns,s3]'
 USER txndb
 VOLUME /data
 EXPOSE 7432 7433 7480

@@ -3,6 +3,7 @@
 #   docker compose exec node1 txndb sql -e '\password'
 #   docker compose cp node1:/certs/ca.crt .
 #   psql 'postgresql://root@127.0.0.1:7432/defaultdb?sslmode=verify-full&sslrootcert=ca.crt'
+#   docker compose exec node1 txndb backup create /backups
 # node1 founds the cluster when all three are empty. If it loses its volume, it joins the others as a new member.
 # No node depends on another's health: after a full stop none is healthy alone.
 name: txndb
@@ -14,6 +15,7 @@ x-node: &node
     dockerfile: cluster/compose/Dockerfile
   restart: unless-stopped
   stop_grace_period: 30s
+  mem_limit: 4g # see Memory in cluster/README.md
   depends_on: { certs: { condition: service_completed_successfully } }
 
 services:
@@ -30,20 +32,20 @@ services:
   node1:
     <<: *node
     hostname: node1
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs --limit transaction_bytes=256MB
     ports: ["127.0.0.1:7432:7432", "127.0.0.1:7480:7480"]
-    volumes: ["node1:/data", "certs:/certs:ro"]
+    volumes: ["node1:/data", "certs:/certs:ro", "backups:/backups"]
   node2:
     <<: *node
     hostname: node2
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=256MB
     ports: ["127.0.0.1:7532:7432"]
-    volumes: ["node2:/data", "certs:/certs:ro"]
+    volumes: ["node2:/data", "certs:/certs:ro", "backups:/backups"]
   node3:
     <<: *node
     hostname: node3
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=256MB
     ports: ["127.0.0.1:7632:7432"]
-    volumes: ["node3:/data", "certs:/certs:ro"]
+    volumes: ["node3:/data", "certs:/certs:ro", "backups:/backups"]
 
-volumes: { ca: {}, certs: {}, node1: {}, node2: {}, node3: {} }
+volumes: { backups: {}, ca: {}, certs: {}, node1: {}, node2: {}, node3: {} }

@@ -3,6 +3,7 @@
 #   kubectl create secret generic txndb-certs --from-file node-certs
 #   kubectl apply -f cluster/kubernetes/txndb.yaml
 #   kubectl exec -it txndb-0 -- txndb sql -e '\password'
+#   kubectl exec txndb-0 -- txndb backup create /backups
 # Pod 0 founds the cluster when pods 0 to 2 are all empty. If it loses its volume, it joins the others as a new member.
 # With more replicas, name them all in --join.
 # Loopback is trusted, and with it port-forward and sidecar proxies: with a service mesh, give --hba.
@@ -33,6 +34,13 @@ spec:
   maxUnavailable: 1 # a quorum stays
   selector: { matchLabels: { app: txndb } }
 ---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: { name: txndb-backups }
+spec: # Any node may run a backup, so all mount it. Without such a storage class, remove the volume and back up to S3.
+  accessModes: [ReadWriteMany]
+  resources: { requests: { storage: 60Gi } }
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: txndb }
@@ -61,7 +69,7 @@ spec:
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
               [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
-                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel $join
+                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel --limit transaction_bytes=256MB $join
           ports:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }
@@ -70,10 +78,15 @@ spec:
           startupProbe: { tcpSocket: { port: rpc }, periodSeconds: 2, failureThreshold: 60 }
           livenessProbe: { tcpSocket: { port: rpc }, periodSeconds: 10, failureThreshold: 6 }
           resources:
-            requests: { cpu: "1", memory: 512Mi }
-            limits: { memory: 2Gi } # see Memory in cluster/README.md
-          volumeMounts: [{ name: data, mountPath: /data }, { name: certs, mountPath: /certs, readOnly: true }]
+            requests: { cpu: "1", memory: 4Gi }
+            limits: { memory: 4Gi } # see Memory in cluster/README.md
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: backups, mountPath: /backups }
+            - { name: certs, mountPath: /certs, readOnly: true }
       volumes:
+        - name: backups
+          persistentVolumeClaim: { claimName: txndb-backups }
         - name: certs # running nodes take up a renewed secret
           secret: { secretName: txndb-certs, defaultMode: 0440 }
   volumeClaimTemplates:

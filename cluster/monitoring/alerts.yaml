@@ -1,4 +1,13 @@
-# For Prometheus's rule_files. Scrape each node's --http address in a job named txndb.
+# Add this file to Prometheus's rule_files, and scrape each node's --http address in a job named txndb.
+# A secured node answers over TLS, to the certificate that `txndb cert client monitoring` makes:
+#
+#   scrape_configs:
+#     - job_name: txndb
+#       scheme: https
+#       tls_config: { ca_file: ca.crt, cert_file: client.monitoring.crt, key_file: client.monitoring.key }
+#       static_configs: [{ targets: ["node1:7480", "node2:7480", "node3:7480"] }]
+#
+# The targets must be names in the nodes' certificates. This login needs no quorum, so it works when the alerts matter.
 groups:
   - name: txndb
     rules:

@@ -96,3 +96,25 @@ def test_a_secured_cluster_survives_its_leader(tmp_path):
         assert asyncio.run(replicas_agree(cluster.nodes))
         for node in cluster.nodes:
             node.kill()
+
+
+@pytest.mark.parametrize(
+    ("cluster", "joiner", "message", "hint"),
+    [
+        ("ours", None, "requires TLS, and this node has no certificates", "txndb cert node"),
+        (None, "ours", "does not speak TLS, and this node has --certs", "to all nodes"),
+        ("ours", "client", "does not accept this node's certificate", "Its log says why"),
+    ],
+)
+def test_a_node_that_cannot_join_is_told_why(tmp_path, cluster, joiner, message, hint):
+    ring = Keyring(tmp_path)
+    kinds = {None: None, "ours": ring.certificates(), "client": ring.certificates()}
+    kinds["client"].peers = MutualTls(new_client(ring.authority, "root", 1), kinds["ours"].peers.roots)
+
+    async def story():
+        async with member(1, kinds[cluster]) as (_, address, _), member(2, kinds[joiner]) as (two, _, _):
+            with pytest.raises(UnavailableError, match=message) as raised:
+                await two.call(address, "join", b"", 10_000_000)
+            assert hint in raised.value.hint
+
+    asyncio.run(story())

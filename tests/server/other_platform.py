@@ -56,6 +56,7 @@ def main(name, kind, *arguments):
     builtins.open = io.open = open_without_proc
     if name == "win32":
         take_away(POSIX_ONLY)
+        sys.stdout.reconfigure(encoding="cp1252")
         sys.modules.update(fcntl=None, resource=None, uvloop=None)
     else:
         fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, fcntl_of_macos

@@ -14,6 +14,7 @@ from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment
 from txndb.server.timesource import make_time_source
 from txndb.shell.cli import main
+from txndb.testing.world import SimulatedCluster
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
 
@@ -73,9 +74,11 @@ def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
     for one in cluster.nodes:
         one.kill()
     assert "this is node 1" in node(*recover, "1,2", code=1)
-    assert "nothing to recover" in node(*recover, "2", "--yes")
+    told = node(*recover, "2", "--yes")
+    assert "nothing to recover" in told and "need no recovery: node 3" in told and "--lost 2,3" in told
     told = node(*recover, "2,3")
     assert told.count("may be missing") == 2 and "Nothing was changed" in told
+    assert "tables defaultdb.public." in told and "oid" not in told
     assert told.count("Sequences may have fallen back") == 1
     assert "Ranges recovered: 2" in node(*recover, "2,3", "--yes")
     assert "nothing to recover" in node(*recover, "2,3", "--yes")
@@ -84,6 +87,20 @@ def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
         cluster.restart(second)
     wait_replicated([first, new := cluster.add()])
     assert updated(new) == 100
+
+
+def test_a_login_without_a_quorum_is_told_the_cause_and_the_next_step():
+    with SimulatedCluster(3, seed=1) as world:
+        world.crash(2)
+        world.crash(3)
+        world.wait(15)
+        with pytest.raises(
+            txndb.OperationalError, match="node 1 gets no answer from node 2, node 3"
+        ) as raised:
+            world.connect(1)
+        assert (raised.value.sqlstate, "txndb node recover" in raised.value.hint) == ("57P03", True)
+        world.restart(2)
+        world.connect(1).close()
 
 
 def test_a_node_that_met_damage_does_not_start_again(tmp_path):

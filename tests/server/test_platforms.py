@@ -49,9 +49,9 @@ def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
         ) as node,
     ):
         url = re.search(r"postgresql://[^,]+", node.stdout.readline())[0]
-        statements = ("CREATE TABLE t (k int)", "INSERT INTO t VALUES (41)", "SELECT k + 1 FROM t")
+        statements = ("CREATE TABLE t (k int)", "INSERT INTO t VALUES (41)", "SELECT k + 1 || '円' FROM t")
         shell = run("win32", "txndb", "sql", url, *(f"-e{one}" for one in statements))
-        assert shell.returncode == 0 and "42" in shell.stdout, shell.stderr
+        assert shell.returncode == 0 and "42円" in shell.stdout, shell.stderr
         driver = run("win32", "python", f"URL = {url!r}{CLIENT}")
         assert (driver.stderr, driver.stdout) == ("", "True\n(2,)\n")
     synced = (tmp_path / "log").read_text()
@@ -69,7 +69,12 @@ def test_an_embedded_database_on_macos_is_reopened(tmp_path):
 
 @pytest.mark.parametrize(
     "arguments",
-    [("txndb", "start", "--data", "n"), ("txndb", "demo"), ("python", "import txndb; txndb.connect()")],
+    [
+        ("txndb", "start", "--data", "n"),
+        ("txndb", "demo"),
+        ("txndb", "jepsen"),
+        ("python", "import txndb; txndb.connect()"),
+    ],
 )
 def test_a_node_says_that_it_does_not_run_on_windows(arguments):
     result = run("win32", *arguments)

@@ -13,6 +13,7 @@ from typing import Final
 from txndb.cluster.machines import count_machines
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
+from txndb.errors import TxndbError, sql_error
 from txndb.ids import NodeId
 from txndb.raft import quorum
 from txndb.ranges.descriptor import RangeDescriptor, node_of
@@ -87,11 +88,28 @@ class Health:
     def why_not_serving(self) -> str:
         """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
         node would do better."""
-        if any(one.start < TABLES for one in self.ranges()[0]):
+        if self._has_lost_catalog():
             return "the catalog's range has no quorum"
         if not self._node.clock.within_bound():
             return "the clock is not within the cluster's bound"
         return "" if self._node.store.has_room else "the disk is full"
+
+    def _has_lost_catalog(self) -> bool:
+        return any(one.start < TABLES for one in self.ranges()[0])
+
+    def quorum_error(self) -> TxndbError | None:
+        """Return the error for a login if the catalog's range has no quorum. It names no addresses, because the client
+        is not authenticated."""
+        if not self._has_lost_catalog():
+            return None
+        present = self.present()
+        away = ", ".join(f"node {one.node}" for one in self._node.all_members() if one.node not in present)
+        return sql_error(
+            "57P03",
+            f"the cluster has no quorum: node {self._node.node} gets no answer from {away}",
+            hint="Start those nodes, or repair the network between them. If they are lost for good, restore a "
+            "backup or see `txndb node recover --help`.",
+        )
 
     async def watch(self) -> None:
         """Log changes of the cluster's health for as long as the node runs."""

@@ -7,7 +7,8 @@ elsewhere, and the lost nodes are refused permanently. It may be interrupted and
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -17,15 +18,16 @@ from txndb.cluster.identity import load_identity, load_members
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
-from txndb.encoding.keys import META, META_END
+from txndb.encoding.keys import META, META_END, table_prefix
 from txndb.errors import StoreError
-from txndb.ids import TIMESTAMP_MAX, NodeId, RangeId, Timestamp
+from txndb.ids import NodeId, RangeId, Timestamp
 from txndb.limits import APPLY_BYTES_MAX
 from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.state import RangeState, Verdict
-from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, encode_counter
+from txndb.sql.catalog import descriptors
+from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.txn.routing import decode_descriptor
@@ -75,6 +77,8 @@ class QuorumRecovery:
             *lost,
             *(one for one, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
         }
+        self.survivors = [one for one in load_members(engine) if one.node not in (self.node, *self._lost)]
+        """The other members, which are taken to be alive."""
         self._log = open_log(env, identity.store_id, create=False)
         self._settle()
 
@@ -101,6 +105,29 @@ class QuorumRecovery:
         """Ranges without a quorum that have no state here, as far as this store knows of them."""
         lost = (one for one in self._index() if not self._has_quorum(one.config))
         return [one for one in lost if RangeState.load(self._engine, one.range_id) is None]
+
+    @cached_property
+    def table_names(self) -> dict[int, str]:
+        """The tables by id, as database.schema.table. It is empty if this store has no replica of the catalog."""
+        rows = self._scan(descriptor_key(0), descriptor_key((1 << 64) - 1))
+        found = {one.id: one for one in map(descriptors.decode_descriptor, rows)}
+
+        def name_of(object_id: int) -> str:
+            return getattr(found.get(object_id), "name", "public")  # That schema may have no descriptor.
+
+        return {
+            one.id: f"{name_of(one.database_id)}.{name_of(one.schema_id)}.{one.name}"
+            for one in found.values()
+            if isinstance(one, descriptors.TableDesc)
+        }
+
+    def tables_in(self, one: RangeDescriptor) -> list[str]:
+        """Return the names of the tables that have keys in a range."""
+        return [
+            name
+            for table_id, name in self.table_names.items()
+            if table_prefix(table_id) < one.end and one.start < table_prefix(table_id + 1)
+        ]
 
     def recover(self) -> list[RangeId]:
         """Recover the ranges and return their ids. Applying a split from a log yields another range to recover."""
@@ -130,15 +157,13 @@ class QuorumRecovery:
 
     def _index(self) -> list[RangeDescriptor]:
         """The meta index, if it has a replica here."""
-        found: list[RangeDescriptor] = []
-        start: bytes | None = META
+        return [decode_descriptor(row) for row in self._scan(META, META_END)]
+
+    def _scan(self, start: bytes | None, end: bytes) -> Iterator[bytes]:
         while start is not None:
-            page = mvcc.scan(
-                self._engine, start, META_END, TIMESTAMP_MAX, limit=1000, bytes_max=APPLY_BYTES_MAX
-            )
-            found += [decode_descriptor(row) for _, row in page.rows]
+            page = mvcc.scan(self._engine, start, end, limit=1000, bytes_max=APPLY_BYTES_MAX)
+            yield from (row for _, row in page.rows)
             start = page.resume_key
-        return found
 
     def _obstacle(self, here: RangeDescriptor, index: list[RangeDescriptor]) -> str:
         for other in index:

@@ -258,6 +258,7 @@ class NodeProcess:
             certificates=access.certificates,
             process_ids=node.sql.services.new_process_id,
         )
+        self._pg.quorum_error = node.health.quorum_error
         if self._parent is None:
             return await bind("sql", listener, self._pg.start)
         self._parent.pass_clients_to(self._pg)

@@ -7,6 +7,7 @@ from typing import Final
 import click
 
 from txndb import __version__
+from txndb.platform import use_utf8_for_pipes
 from txndb.server.cli import COMMANDS as SERVER
 from txndb.server.cli import require_node_platform
 from txndb.server.lazygroup import Commands, LazyGroup
@@ -29,15 +30,20 @@ _COMMANDS: Final[Commands] = {
 }
 
 
+class _Commands(LazyGroup):
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in ("sim", "jepsen"):  # Their modules import those of a node.
+            require_node_platform()
+        return super().get_command(ctx, cmd_name)
+
+
 @click.group(
-    cls=LazyGroup, commands_by_name=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
+    cls=_Commands, commands_by_name=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
 )
 @click.version_option(__version__, prog_name="txndb")
-@click.pass_context
-def main(context: click.Context) -> None:
+def main() -> None:
     """txndb: a distributed transactional SQL database."""
-    if context.invoked_subcommand in ("sim", "jepsen"):
-        require_node_platform()
+    use_utf8_for_pipes()
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from txndb.cluster.quorum_recovery import QuorumRecovery
     from txndb.ranges.descriptor import RangeDescriptor
 
+_TABLES_NAMED: Final = 20
 _WARNING: Final = """\
 A transaction over several ranges may be left in part, and indexes may disagree with their tables.
 Check the data afterwards, or restore a backup instead. The lost nodes can never come back."""
@@ -85,7 +86,9 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
                 closing(environment.open_engine()) as engine,
                 closing(QuorumRecovery(environment, engine, lost, chosen)) as recovery,
             ):
-                if not _print_findings(recovery):
+                can_recover = _print_findings(recovery)
+                _print_survivors(recovery, lost)
+                if not can_recover:
                     click.echo(f"Node {recovery.node} has nothing to recover.")
                 elif yes:
                     count = len(recovery.recover())
@@ -103,7 +106,7 @@ def _print_findings(recovery: QuorumRecovery) -> bool:
     findings = recovery.findings()
     for one in findings:
         newest = datetime.fromtimestamp(physical_us(one.newest_ts) / 1e6, UTC)
-        click.echo(f"{_describe_range(one.descriptor)} has no quorum.")
+        click.echo(f"{_describe_range(recovery, one.descriptor)} has no quorum.")
         click.echo(
             f"  Its newest commit here is of {newest:%Y-%m-%d %H:%M:%S.%f} UTC; later ones may be missing."
         )
@@ -118,16 +121,34 @@ def _print_findings(recovery: QuorumRecovery) -> bool:
         if one.left_because:
             click.echo(f"  Not recovered here: {one.left_because}.")
     for other in recovery.ranges_without_state():
-        click.echo(f"{_describe_range(other)} has no quorum, and no replica here.")
+        click.echo(f"{_describe_range(recovery, other)} has no quorum, and no replica here.")
     return any(not one.left_because for one in findings)
 
 
-def _describe_range(one: RangeDescriptor) -> str:
+def _print_survivors(recovery: QuorumRecovery, lost: list[NodeId]) -> None:
+    """Say on which nodes the findings rely, because a node that --lost leaves out counts towards each quorum."""
+    if not recovery.survivors:
+        return
+    alive = ", ".join(f"node {one.node} ({one.address})" for one in recovery.survivors)
+    everyone = ",".join(map(str, sorted({*lost, *(one.node for one in recovery.survivors)})))
+    click.echo(
+        f"These count as alive, so the ranges that have a quorum with them need no recovery: {alive}.\n"
+        f"  If one is gone too, add it to --lost; for all of them that is --lost {everyone}.\n"
+        "  Otherwise start them, and remove each lost node with `txndb node decommission`."
+    )
+
+
+def _describe_range(recovery: QuorumRecovery, one: RangeDescriptor) -> str:
     def place(key: bytes) -> str:
-        found = decode_table_prefix(key) or decode_table_prefix(
-            key + encode_int(0)
-        )  # a table's start names no index
-        return f"the table with oid {found[0]}" if found else "the end" if key == KEY_MAX else "the catalog"
+        # The start of a table names no index.
+        found = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
+        if found is None:
+            return "the end" if key == KEY_MAX else "the catalog"
+        name = recovery.table_names.get(found[0])
+        return f"table {name}" if name else f"the table with oid {found[0]}"
 
     nodes = ", ".join(map(str, one.nodes()))
-    return f"Range {one.range_id} (from {place(one.start)} to {place(one.end)}; nodes {nodes})"
+    tables = recovery.tables_in(one)
+    more = f" and {len(tables) - _TABLES_NAMED} more" if len(tables) > _TABLES_NAMED else ""
+    holds = f"; tables {', '.join(tables[:_TABLES_NAMED])}{more}" if tables else ""
+    return f"Range {one.range_id} (from {place(one.start)} to {place(one.end)}{holds}; nodes {nodes})"

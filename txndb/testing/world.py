@@ -238,6 +238,7 @@ class SimulatedCluster:
         boot, server = self._servers.get(node, (0, None))
         if server is None or boot != host.boots:
             server = PgServer(core.node.new_session, process_ids=core.node.sql.services.new_process_id)
+            server.quorum_error = core.node.health.quorum_error
             self._servers[node] = (host.boots, server)
         return Link(host, server, lambda: self._advance(STEP_US), RetryFilter(self.failures))
 

@@ -78,9 +78,14 @@ class CertificateChain:
         with a password that is never written."""
         password = secrets.token_hex().encode()
         lock = serialization.BestAvailableEncryption(password)
-        with tempfile.NamedTemporaryFile(buffering=0) as file:
-            file.write(self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, lock) + as_pem(self.chain))
-            context.load_cert_chain(file.name, password=password)
+        with (
+            tempfile.TemporaryDirectory() as directory
+        ):  # Windows lets nobody else open a NamedTemporaryFile.
+            file = Path(directory, "identity.pem")
+            file.write_bytes(
+                self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, lock) + as_pem(self.chain)
+            )
+            context.load_cert_chain(file, password=password)
 
 
 def end_point(certificate: bytes) -> bytes | None:

@@ -51,7 +51,9 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
             except TxndbError as error:
                 if complaints.get(address) != error.message:  # each reason once, not five times a second
                     complaints[address] = error.message
-                    node.env.event(f"cannot join through {address} yet: {error.message}")
+                    node.env.event(
+                        f"cannot join through {address} yet: {error.message}. {error.hint}".rstrip(". ")
+                    )
         await asyncio.sleep(JOIN_PAUSE_S)
 
 

@@ -43,6 +43,7 @@ from txndb.cluster.wire.envelopes import (
 from txndb.errors import DamagedError, ProtocolError, TxndbError, UnavailableError
 from txndb.ids import NodeId
 from txndb.limits import FRAME_BYTES_MAX
+from txndb.server.peers.diagnosis import explain_silence
 from txndb.tls.tunnel import NODE_NAME
 
 if TYPE_CHECKING:
@@ -88,6 +89,7 @@ def listen_address() -> str:
     return "127.0.0.1:0"
 
 
+_NO_ANSWER: Final = "no node answers"
 _OPTIONS: Final = (
     ("grpc.max_receive_message_length", FRAME_BYTES_MAX),
     ("grpc.max_send_message_length", FRAME_BYTES_MAX),
@@ -216,9 +218,14 @@ class RpcClient:
 
     async def call(self, address: str, method: str, payload: bytes, timeout_us: int) -> bytes:
         """Make a unary call. Raise the callee's error, or `UnavailableError`."""
-        async with self._channel(address) as channel:
-            stub = channel.grpc.unary_unary(_CALL)
-            answer = await stub(encode_call(method, payload), timeout=timeout_us / 1e6)
+        try:
+            async with self._channel(address) as channel:
+                stub = channel.grpc.unary_unary(_CALL)
+                answer = await stub(encode_call(method, payload), timeout=timeout_us / 1e6)
+        except UnavailableError as error:
+            if method == "join" and error.message.startswith(_NO_ANSWER):
+                raise await explain_silence(address, error, secured=self._certificates is not None) from None
+            raise
         return decode_answer(answer)
 
     async def send_snapshot(self, address: str, head: SnapshotHead, chunks: AsyncIterator[bytes]) -> bytes:
@@ -312,7 +319,7 @@ class RpcClient:
                 f"the certificate of {address} has expired or is of another authority", detail=detail
             )
         how = " with TLS" if self._certificates else ""
-        return UnavailableError(f"no node answers at {address}{how}", detail=detail)
+        return UnavailableError(f"{_NO_ANSWER} at {address}{how}", detail=detail)
 
     def _replace(self, address: str, channel: _Channel) -> None:
         """Give later calls a new channel, and let running calls finish on the old one."""

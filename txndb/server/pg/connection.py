@@ -68,6 +68,8 @@ CHUNK_BYTES: Final = 256 * 1024
 MESSAGES_PER_TURN: Final = 8
 """A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
+QUORUM_CHECK_S: Final = 5.0
+"""A login that takes this long is told if the quorum is lost, before clients give up after their usual 10 s."""
 _INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
 log = logging.getLogger(__name__)
@@ -80,6 +82,7 @@ class Server(Protocol):
     new_session: NewSession
     draining: bool
     limits: NodeLimits
+    quorum_error: Callable[[], TxndbError | None]
 
     def handshake(self, stream: PgStream, transport: asyncio.Transport) -> Handshake: ...
     def register(self, connection: PgConnection) -> tuple[int, int] | None: ...
@@ -126,7 +129,7 @@ class PgConnection:
             return
         tune_socket(transport.get_extra_info("socket"))
         loop = asyncio.get_running_loop()
-        self._startup_timer = loop.call_later(self._limits.startup_us / 1e6, self._on_startup_timeout)
+        self._watch_startup(self._limits.startup_us / 1e6)
         task = loop.create_task(self._serve(self._server.handshake(self.stream, transport)))
         self._server.track(task, self)
         task.add_done_callback(self._on_task_done)
@@ -157,10 +160,19 @@ class PgConnection:
         self._out.append(answer)
         self._send_ready()
 
-    def _on_startup_timeout(self) -> None:
-        self.stream.hang_up(
-            error_response(sql_error("57014", "canceling authentication due to timeout"), "FATAL")
-        )
+    def _watch_startup(self, left_s: float) -> None:
+        step_s = min(left_s, QUORUM_CHECK_S)
+        loop = asyncio.get_running_loop()
+        self._startup_timer = loop.call_later(step_s, self._on_slow_startup, left_s - step_s)
+
+    def _on_slow_startup(self, left_s: float) -> None:
+        """End a login that has timed out, or that waits for a catalog without a quorum."""
+        error = self._server.quorum_error()
+        if error is None and left_s > 0:
+            self._watch_startup(left_s)
+            return
+        error = error or sql_error("57014", "canceling authentication due to timeout")
+        self.stream.hang_up(error_response(error, "FATAL"))
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Close the connection after its task ends. An internal error is logged and affects no other connection."""

@@ -23,6 +23,7 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from txndb.errors import TxndbError
 from txndb.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import default_rules
@@ -65,6 +66,8 @@ class PgServer:
         )
         self._certificates = certificates
         self.draining = False
+        self.quorum_error: Callable[[], TxndbError | None] = lambda: None
+        """Returns the error for a login that cannot read the catalog, because its range has no quorum."""
         self.cancel_elsewhere: Callable[[int, int], Awaitable[None]] | None = None
         """Passes a cancel request on to the other processes behind this SQL address."""
         self._listener: asyncio.Server | None = None

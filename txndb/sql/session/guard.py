@@ -124,9 +124,9 @@ class Guard:
                     self.interrupt(bound[1])
         try:
             if is_behind and not must_wait and not self._has_started():
-                # This is BEGIN, or the ROLLBACK after a refusal. If they were charged, clients that retry would use
-                # up their tenant's share, and none of its statements would run any more.
-                return await work
+                return (
+                    await work
+                )  # BEGIN and ROLLBACK around a refusal are free, or retries would starve the tenant.
             return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.withhold(failure)
