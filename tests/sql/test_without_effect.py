@@ -32,7 +32,7 @@ txndb accepts these options and settings so that schemas, dumps and clients writ
 change what it does. Where relying on one would lead to wrong results, the statement sends a WARNING. The catalog
 records options from cluster version 5 on.
 
-This page is generated from [`without_effect.toml`](../txndb/sql/catalog/without_effect.toml) by
+This page is generated from [`without_effect.toml`](../../txndb/sql/catalog/without_effect.toml) by
 `TXNDB_REWRITE_GOLDEN=1 pytest tests/sql/test_without_effect.py`.
 """
 SECTIONS = {

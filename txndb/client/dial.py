@@ -45,6 +45,12 @@ def _fits(wanted: str, reported: dict[str, str]) -> bool:
     return all(reported.get(name) != "on" for name in _UNFIT.get(wanted, ()))
 
 
+def more_telling(earlier: Error | None, later: Error) -> Error:
+    """Choose between the errors of two hosts. A server's refusal says more than a connection that failed."""
+    is_refusal = earlier is not None and earlier.sqlstate in _REFUSALS_PASSED
+    return earlier if earlier is not None and is_refusal and later.sqlstate.startswith("08") else later
+
+
 def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
     """Connect to one host. A host that begins with a slash is the directory of a Unix socket."""
     host, port = address
@@ -113,7 +119,7 @@ class TcpDialer:
         return f"{self._target.user}@{host}:{port}/{self._target.database}"
 
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """Log in to the first host that answers. If none does, raise the last error."""
+        """Log in to the first host that answers. If none does, raise the most telling error."""
         hosts = self._target.hosts
         failure: Error | None = None
         for offset in range(len(hosts)):
@@ -122,11 +128,13 @@ class TcpDialer:
                 wire = await self._open_host(index, settings, waiter)
             except OSError as error:
                 host, port = hosts[index]
-                failure = lost(f"cannot connect to {host}:{port}: {reason_of(error)}", "08001")
+                failure = more_telling(
+                    failure, lost(f"cannot connect to {host}:{port}: {reason_of(error)}", "08001")
+                )
             except OperationalError as error:
                 if error.sqlstate not in _REFUSALS_PASSED and not error.sqlstate.startswith("08"):
                     raise
-                failure = error
+                failure = more_telling(failure, error)
             else:
                 self._first, self._opened = index, True
                 return wire

@@ -36,6 +36,7 @@ from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback
+from txndb.server.metrics import DESCRIPTIONS
 from txndb.tls.tunnel import HANDSHAKE, Tunnel
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ class _Collector:
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily]:
         for name in sorted({name for values in self._by_node.values() for name in values}):
             kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-            family = kind(name, name.replace("_", " "), labels=["node"] if any(self._by_node) else [])
+            family = kind(name, DESCRIPTIONS.get(name, ""), labels=["node"] if any(self._by_node) else [])
             for node, values in self._by_node.items():
                 if name in values:
                     family.add_metric([str(node)] if node else [], values[name])

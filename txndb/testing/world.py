@@ -28,8 +28,8 @@ from types import TracebackType
 from typing import Final, Self
 
 from txndb.client.connection import Connection
-from txndb.client.dial import APPLICATION_NAME
-from txndb.client.errors import OperationalError, lost
+from txndb.client.dial import APPLICATION_NAME, more_telling
+from txndb.client.errors import Error, OperationalError, lost
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.client.wire import Wire
@@ -280,17 +280,17 @@ class _Dialer:
         return f"{self._user}@node{self._order[0]}/{self._database}"
 
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        failure: OperationalError | None = None
+        failure: Error | None = None
         for node in list(self._order):
             try:
                 wire = SimulatedWire(self._world.dial(node), partial(self._world.dial, node))
                 await wire.start(self._user, "", {"database": self._database, **settings})
             except (OSError, TxndbError) as error:
-                failure = lost(f"cannot connect to node {node}: {error}", "08001")
+                failure = more_telling(failure, lost(f"cannot connect to node {node}: {error}", "08001"))
             except OperationalError as error:
                 if error.sqlstate not in ("57P03", "57P01", "53300") and not error.sqlstate.startswith("08"):
                     raise
-                failure = error
+                failure = more_telling(failure, error)
             else:
                 self._order.remove(node)
                 self._order.insert(0, node)

@@ -1,0 +1,1 @@
+"""Tests of the manual: generated references, and examples that run."""

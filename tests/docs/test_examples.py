@@ -1,0 +1,94 @@
+"""The examples of the README and the tutorial run as written, and print what the pages say.
+
+Blocks of `sh` go to one shell, blocks of `sql` to `txndb sql`, and blocks of `python` to Python, or into the file that
+their first line names. A block of `text` is the output of the block before it, where … stands for anything. Only the
+ports differ from the page, because the default ones may be taken.
+"""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from txndb.tools.localcluster import free_port
+
+ROOT = Path(__file__).parents[2]
+BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+IS_REPLICATED = "SELECT 'yes' FROM txndb_internal.ranges HAVING min(cardinality(replicas)) = 3"
+DONE = "the command has ended with"
+
+
+class Terminal:
+    def __init__(self, directory, ports):
+        self.directory, self.ports = directory, ports
+        programs = Path(sys.executable).parent
+        (directory / ".venv").symlink_to(programs.parent)
+        variables = {"PATH": f"{programs}:{os.environ['PATH']}", "TXNDB_URL": f"127.0.0.1:{ports['7432']}"}
+        self.shell = subprocess.Popen(
+            ["bash"],
+            cwd=directory,
+            env=os.environ | variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+
+    def read_until(self, *marks):
+        output = ""
+        while not all(mark in output for mark in marks):
+            line = self.shell.stdout.readline()
+            assert line and not line.startswith("txndb: "), output + line
+            output += line
+        return output
+
+    def run(self, command):
+        if command.startswith("kill -9"):  # A reader takes longer to get here than replication does.
+            self.run(f"until txndb sql -e {shlex.quote(IS_REPLICATED)} | grep -q yes; do :; done")
+        if is_node := command.endswith("&"):
+            first = f"--sql {self.ports['7432']} --rpc {self.ports['7433']} --http {self.ports['7480']}"
+            command = command[:-1] + (first if "--data n1" in command else "--rpc 0 --http 0") + " &"
+            command = command if "--sql" in command else command[:-1] + "--sql 0 &"
+        print(f"{command}\necho {DONE} $?", file=self.shell.stdin, flush=True)
+        output = self.read_until(DONE, *[" ready in "] * is_node)
+        assert f"{DONE} 0" in output, output
+        return output
+
+    def run_block(self, language, text):
+        if language == "sql":
+            return self.run(f"txndb sql -e {shlex.quote(text)}")
+        if language == "sh":
+            return "".join(self.run(one) for one in text.replace("\\\n", "").splitlines())
+        if named := re.match(r"# (\w+\.py)\n", text):
+            (self.directory / named[1]).write_text(text)
+            return ""
+        return self.run(f"python -c {shlex.quote(text)}")
+
+    def close(self):
+        with suppress(ProcessLookupError), self.shell:
+            os.killpg(self.shell.pid, signal.SIGKILL)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial/getting-started.md"])
+def test_the_examples_run(page, tmp_path):
+    ports = {port: str(free_port()) for port in ("7432", "7433", "7480", "7532", "7632")}
+    text = re.sub("|".join(ports), lambda found: ports[found[0]], (ROOT / page).read_text("utf-8"))
+    terminal, output, compared = Terminal(tmp_path, ports), "", 0
+    try:
+        for language, block in BLOCK.findall(text):
+            if language == "text":
+                assert re.search(".*".join(map(re.escape, block.split("…"))), output), output
+                compared += 1
+            elif not block.startswith("make "):  # `make test` is this suite, which also runs the demo.
+                output = terminal.run_block(language, block)
+    finally:
+        terminal.close()
+    assert compared

@@ -1,0 +1,27 @@
+"""The generated reference pages agree with the code."""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.docs.reference import PAGES
+from tests.goldenlib import REWRITE_VARIABLE
+from txndb.server.metrics import DESCRIPTIONS
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_golden_page(name):
+    path, text = ROOT / f"docs/reference/{name}.md", PAGES[name]()
+    if os.environ.get(REWRITE_VARIABLE) == "1":
+        path.write_text(text, "utf-8")
+    assert path.read_text("utf-8") == text
+
+
+def test_every_metric_is_described_and_every_description_has_a_metric():
+    sources = (path for path in (ROOT / "txndb").rglob("*.py") if path.name != "metrics.py")
+    text = "".join(path.read_text("utf-8") for path in sources)
+    assert set(re.findall(r'"((?:txndb_\w+|process_\w+_(?:bytes|total)))": ', text)) == set(DESCRIPTIONS)

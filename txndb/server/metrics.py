@@ -1,0 +1,69 @@
+"""The descriptions of a node's metrics, for Prometheus and for the manual. A name that ends in _total is a counter."""
+
+from __future__ import annotations
+
+from typing import Final
+
+BY_SUBJECT: Final = {
+    "Health": {
+        "txndb_serving": "1 while /healthz answers 200.",
+        "txndb_members_away": "Members that do not answer this node.",
+        "txndb_members_dead": "Members that have been silent for node_dead_after and are not decommissioned.",
+        "txndb_ranges_without_quorum": "Ranges that cannot serve, as seen from this node.",
+        "txndb_ranges_short_of_replicas": "Under-replicated ranges, as seen from this node.",
+        "txndb_cluster_version": "The cluster version in use.",
+        "txndb_clock_trusted": "1 while this node's clock is known to be within the cluster's error bound.",
+        "txndb_clock_error_seconds": "The maximum error of this node's clock.",
+        "txndb_clock_bound_seconds": "The cluster's bound on clock error.",
+    },
+    "SQL": {
+        "txndb_sql_connections": "Open SQL sessions.",
+        "txndb_transactions_open": "Open transactions of which this node is the gateway.",
+        "txndb_statements_total": "Statements executed.",
+        "txndb_statement_seconds_total": "Time spent in statements.",
+        "txndb_statements_failed_total": "Statements that ended with an error.",
+        "txndb_statements_slow_total": "Statements that took longer than the limit slow_statement.",
+        "txndb_statement_batches_total": "Batches of statements that have finished.",
+        "txndb_statements_batched_total": "Statements that ran in a batch.",
+        "txndb_nearby_reads_total": "Follower reads that the nearest replica answered.",
+    },
+    "Admission control": {
+        "txndb_admission_waiting": "Statements and requests that are waiting for the processor.",
+        "txndb_admission_waits_total": "Waits for the processor.",
+        "txndb_admission_wait_seconds_total": "Time spent waiting for the processor.",
+        "txndb_admission_refused_total": "Statements rejected with 53000.",
+    },
+    "Replication": {
+        "txndb_ranges": "Replicas on this node.",
+        "txndb_leases": "Ranges of which this node is the leaseholder.",
+        "txndb_elections_won_total": "Raft elections won, including those after splits and lease transfers.",
+        "txndb_leases_lost_total": "Leases lost other than by a transfer.",
+        "txndb_raft_log_flushes_total": "Writes and syncs of the Raft log.",
+        "txndb_raft_entries_applied_total": "Raft log entries applied.",
+        "txndb_replica_changes_total": "Replica changes that this node has led.",
+        "txndb_range_merges_total": "Range merges that this node has led.",
+        "txndb_snapshot_sent_bytes_total": "Bytes of range snapshots sent.",
+        "txndb_snapshots_resumed_total": "Range snapshots that were resumed after an interruption.",
+        "txndb_consistency_checks_total": "Comparisons of a range's replicas.",
+        "txndb_consistency_differences_total": "Comparisons that found a difference.",
+        "txndb_replicas_quarantined_total": "Replicas on this node that were rebuilt because they differed.",
+    },
+    "Disk and network": {
+        "txndb_disk_free_bytes": "Free disk space, less the space reserved for RocksDB's compactions.",
+        "txndb_disk_has_room": "0 while the node accepts no new data for lack of disk space.",
+        "txndb_write_stalled": "1 while writes are held back until RocksDB has caught up.",
+        "txndb_write_stall_seconds_total": "Time for which writes were held back.",
+        "txndb_peers_connected": "Nodes that this one is connected to.",
+        "txndb_peer_sent_bytes_total": "Bytes sent to other nodes.",
+        "txndb_peer_frames_dropped_total": "Messages dropped because another node was away or too slow.",
+    },
+    "Security": {
+        "txndb_logins_refused_total": "Logins refused.",
+        "txndb_certificate_seconds_left": "Time until the first of this node's certificates expires.",
+    },
+    "Process": {
+        "process_resident_memory_bytes": "Resident memory.",
+        "process_cpu_seconds_total": "Processor time.",
+    },
+}
+DESCRIPTIONS: Final = {name: text for metrics in BY_SUBJECT.values() for name, text in metrics.items()}
