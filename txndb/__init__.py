@@ -11,10 +11,12 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from txndb.versions import RELEASE
+
 if TYPE_CHECKING:
     from txndb.client import *  # noqa: F403 - `__all__` below says which
 
-__version__ = "0.9.0"
+__version__ = RELEASE
 
 __all__ = [
     "BINARY",

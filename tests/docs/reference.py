@@ -247,7 +247,8 @@ def metrics():
 
 
 def system_tables():
-    tables = sorted(LeaseWorld().node(1).sql.services.virtual.tables(), key=lambda one: one.name)
+    virtual = LeaseWorld().node(1).sql.services.virtual
+    tables = sorted([*virtual.tables(), *virtual.tables(internal=True)], key=lambda one: one.name)
     own = [
         (code(one.name), ", ".join(f"`{column.name}` {column.type}" for column in one.columns))
         for one in tables

@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from txndb import __version__
+from txndb.versions import RELEASE
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.platform import host_id
@@ -341,7 +341,7 @@ class NodeProcess:
         cluster_id = status.get("cluster_id", "")
         return ReadyInfo(
             pid=os.getpid(),
-            version=__version__,
+            version=RELEASE,
             node=int(status.get("node", 0)),
             cluster_id=cluster_id.hex() if isinstance(cluster_id, bytes) else str(cluster_id),
             sql_url=f"postgresql://root@{sql}/defaultdb",

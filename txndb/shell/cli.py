@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from txndb import __version__
+from txndb.versions import RELEASE
 from txndb.platform import use_utf8_for_pipes
 from txndb.server.cli import COMMANDS as SERVER
 from txndb.server.cli import require_node_platform
@@ -40,7 +40,7 @@ class _Commands(LazyGroup):
 @click.group(
     cls=_Commands, commands_by_name=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
 )
-@click.version_option(__version__, prog_name="txndb")
+@click.version_option(RELEASE, prog_name="txndb")
 def main() -> None:
     """txndb: a distributed transactional SQL database."""
     use_utf8_for_pipes()

@@ -360,6 +360,6 @@ class VirtualSchemas:
         found = self._tables.get(("pg_catalog", name))
         return found if found is not None and found.extension else None
 
-    def tables(self) -> list[VirtualTable]:
-        """Return the tables that the system catalog lists, in order of registration."""
-        return [table for table in self._tables.values() if table.schema != INTERNAL]
+    def tables(self, *, internal: bool = False) -> list[VirtualTable]:
+        """Return the tables that the system catalog lists, or those of `txndb_internal`, in order of registration."""
+        return [table for table in self._tables.values() if (table.schema == INTERNAL) == internal]

@@ -113,20 +113,12 @@ class Guard:
         assert task is not None
         self._cancels = task.cancelling()
         self._cancelled = None
-        timer = None
         waits = self._context.waits
-        if waits.statement_s or waits.transaction_s:
-            bound = self.running_timeout(since_s)
-            if bound is not None:
-                loop = asyncio.get_running_loop()
-                timer = loop.call_later(max(bound[0], 0.0), self.interrupt, bound[1])
-                if since_s and bound[0] <= 0:  # this part could finish before the timer fires
-                    self.interrupt(bound[1])
+        timer = self._start_timer(since_s) if waits.statement_s or waits.transaction_s else None
         try:
             if is_behind and not must_wait and not self._has_started():
-                return (
-                    await work
-                )  # BEGIN and ROLLBACK around a refusal are free, or retries would starve the tenant.
+                # If the BEGIN and ROLLBACK around a refusal were charged, retries would starve their tenant.
+                return await work
             return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.withhold(failure)
@@ -146,6 +138,15 @@ class Guard:
             self.ended_us = self._wall_us()
             if timer is not None:
                 timer.cancel()
+
+    def _start_timer(self, since_s: float) -> asyncio.TimerHandle | None:
+        bound = self.running_timeout(since_s)
+        if bound is None:
+            return None
+        timer = asyncio.get_running_loop().call_later(max(bound[0], 0.0), self.interrupt, bound[1])
+        if since_s and bound[0] <= 0:  # this part could finish before the timer fires
+            self.interrupt(bound[1])
+        return timer
 
     def _refusal(self, source: Source) -> OverloadedError | None:
         """Return the error for a statement that its tenant's queue has no room for."""

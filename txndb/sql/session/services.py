@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, Protocol
 
-from txndb import __version__
+from txndb.versions import RELEASE
 from txndb.errors import FeatureNotSupportedError
 from txndb.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
@@ -182,7 +182,7 @@ class SqlServices:
         random_bytes: Callable[[int], bytes],
         virtual: VirtualSchemas | None = None,
         admin: Admin | None = None,
-        server_version: str = f"15.0 (txndb {__version__})",
+        server_version: str = f"15.0 (txndb {RELEASE})",
         settings: dict[str, str] | None = None,
         budget: Budget | None = None,
         host: SessionHost | None = None,
