@@ -32,7 +32,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from txndb.versions import RELEASE
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.platform import host_id
@@ -44,6 +43,7 @@ from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
 from txndb.server.timesource import make_time_source
+from txndb.versions import RELEASE
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node

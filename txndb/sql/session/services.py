@@ -7,7 +7,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, Protocol
 
-from txndb.versions import RELEASE
 from txndb.errors import FeatureNotSupportedError
 from txndb.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
@@ -35,6 +34,7 @@ from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.txn.api import KV
 from txndb.txn.tracing import Span
+from txndb.versions import RELEASE
 
 PROCESSES_MAX: Final = (1 << 20) - 1
 NODES_TOLD_APART: Final = 1 << 11
