@@ -250,7 +250,10 @@ def system_tables():
     virtual = LeaseWorld().node(1).sql.services.virtual
     tables = sorted([*virtual.tables(), *virtual.tables(internal=True)], key=lambda one: one.name)
     own = [
-        (code(one.name), ", ".join(f"`{column.name}` {column.type}" for column in one.columns))
+        (
+            code(one.name),
+            ", ".join(f"`{column.name}` {format_type(column.type_oid)}" for column in one.columns),
+        )
         for one in tables
         if one.schema == INTERNAL
     ]
