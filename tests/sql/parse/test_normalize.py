@@ -129,9 +129,9 @@ def test_positions_map_back() -> None:
     assert normalized.original_position(0) == 0
 
 
-def test_the_corpus_means_the_same() -> None:
+def test_the_corpus_means_the_same(postgres_url) -> None:
     lifted = 0
-    for sql in [*catalog_queries(), *captured_statements()]:
+    for sql in [*catalog_queries(postgres_url), *captured_statements(postgres_url)]:
         if "partition " not in sql:
             lifted += len(same_meaning(sql).literals)
     assert lifted > 100

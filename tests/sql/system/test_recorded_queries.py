@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
-from tests.sql.parse.corpus import captured_statements, catalog_queries
+from tests.sql.parse.corpus import captured_statements, catalog_queries, psql_commands
 from tests.sql.system.server import reference_database
 from tests.sql.system.world import SAMPLE, as_texts, make_session, texts
 from txndb.errors import TxndbError
 
-_RECORDED = Path(__file__).parents[4] / "shared" / "data" / "psql-catalog-queries" / "queries.json"
 _RELATIONS = ("emp", "dept", "preset", "changed", "emp_hired", "emp_pkey", "dept_id_seq", "nokey_not_there")
 
 Text = list[tuple[str | None, ...]]
@@ -34,19 +31,14 @@ OTHER_OBJECTS = frozenset(
 """What differs by nature: other databases, schemas, roles and functions are built in; sizes are unknown here."""
 
 
-def _commands() -> dict[str, list[str]]:
-    if not _RECORDED.exists():
-        pytest.skip("the recorded psql queries are not here")
-    found: dict[str, list[str]] = json.loads(_RECORDED.read_text())
-    return found
+def test_every_recorded_query_runs(postgres_url) -> None:
+    queries = catalog_queries(postgres_url)
 
-
-def test_every_recorded_query_runs() -> None:
     async def story() -> dict[str, str]:
         session = await make_session(*SAMPLE)
         ((oid,),) = await texts(session, "select 'emp'::regclass::oid")
         failed: dict[str, str] = {}
-        for sql in catalog_queries():
+        for sql in queries:
             try:
                 await session.execute(sql.replace("<OID>", str(oid)))
             except TxndbError as error:
@@ -56,8 +48,10 @@ def test_every_recorded_query_runs() -> None:
     assert asyncio.run(story()) == NOT_HERE
 
 
-def test_what_pgbench_asks_of_the_catalog() -> None:
-    queries = [q for q in captured_statements() if "pg_catalog." in q and q.startswith("select o.n")]
+def test_what_pgbench_asks_of_the_catalog(postgres_url) -> None:
+    queries = [
+        q for q in captured_statements(postgres_url) if "pg_catalog." in q and q.startswith("select o.n")
+    ]
     assert queries
 
     async def story() -> list[Text]:
@@ -131,10 +125,10 @@ def _compare(reference: psycopg.Connection, queries: list[str]) -> None:
     assert differing == {}
 
 
-def test_psql_gets_the_rows_postgresql_gives(reference: psycopg.Connection) -> None:
+def test_psql_gets_the_rows_postgresql_gives(reference: psycopg.Connection, postgres_url) -> None:
     """Every command's queries, those about one relation for each kind of relation."""
     queries: dict[str, None] = {}
-    for command, recorded in _commands().items():
+    for command, recorded in psql_commands(postgres_url).items():
         for sql in recorded:
             if command in OTHER_OBJECTS or sql in NOT_HERE or "pg_get_functiondef" in sql:
                 continue
@@ -173,7 +167,7 @@ STANDARD = (
 )
 
 
-def test_standard_views_give_the_rows_postgresql_gives(reference: psycopg.Connection) -> None:
+def test_standard_views_give_the_rows_postgresql_gives(reference: psycopg.Connection, postgres_url) -> None:
     _compare(reference, list(STANDARD))
 
 
@@ -205,7 +199,9 @@ NESTED = (
 """Subqueries whose FROM reads the enclosing query, as introspection queries do."""
 
 
-def test_correlated_subqueries_give_the_rows_postgresql_gives(reference: psycopg.Connection) -> None:
+def test_correlated_subqueries_give_the_rows_postgresql_gives(
+    reference: psycopg.Connection, postgres_url
+) -> None:
     _compare(reference, list(NESTED))
 
 
