@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from itertools import count, pairwise
 from pathlib import Path
 
-from run import replace_between
+from publish import replace_between
 
 import txndb
 from txndb.tools.demo import Demo

@@ -14,7 +14,7 @@ from pathlib import Path
 from statistics import geometric_mean
 
 import psycopg
-from run import replace_between
+from publish import replace_between
 from shop import shop
 from suite import Query, Suite
 from tpch import tpch

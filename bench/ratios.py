@@ -20,7 +20,7 @@ from statistics import median
 from typing import NamedTuple
 
 from peer import postgresql, program
-from run import replace_between
+from publish import replace_between
 from transactions import SPLIT, SYSBENCH, WORKLOADS, execute, load, run, settle
 
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated

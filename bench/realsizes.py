@@ -21,7 +21,8 @@ from urllib.request import urlopen
 
 import psycopg
 from peer import postgresql, program
-from run import number, replace_between
+from publish import replace_between
+from run import number
 
 from txndb.platform import resident_bytes_of
 from txndb.tools.bench import percentile

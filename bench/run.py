@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 
 from peer import program
+from publish import replace_between
 from transactions import PGBENCH, load, processor_ms, run
 
 from txndb.client import connect
@@ -74,7 +75,9 @@ def failover_row(seconds: float) -> Row:
     if done.returncode not in (0, 1) or not done.stdout:
         raise SystemExit(f"the demo failed: {done.stderr.strip()}")
     result = json.loads(done.stdout)
-    title = f"leader SIGKILL to next commit, s (demo ok: {result['ok']})"
+    if not result["ok"]:
+        raise SystemExit(f"the demo found a fault: {done.stdout}")
+    title = "leader SIGKILL to next commit, s"
     return row(title, result["failover_gap_ms"] / 1000, 3, at_most=True)
 
 
@@ -107,15 +110,6 @@ def measure(seconds: int) -> str:
             rows.append(memory_row("resident memory a node, after pgbench's workloads, MB", cluster))
     rows += [failover_row(15), embedded_row(seconds)]
     return table(rows, f"Three nodes, {os.cpu_count()} cores, clients on the same machine.")
-
-
-def replace_between(path: Path, name: str, text: str) -> None:
-    """Put a table in the place of the one between a file's two markers of this name."""
-    begin, end = f"<!-- {name} -->\n", f"<!-- /{name} -->"
-    head, found, rest = path.read_text("utf-8").partition(begin)
-    if not found:
-        raise SystemExit(f"{path} has no marker {begin.strip()}")
-    path.write_text(f"{head}{begin}{text}{end}{rest.partition(end)[2]}", "utf-8")
 
 
 def main() -> None:

@@ -16,7 +16,7 @@ from random import Random
 from statistics import mean
 from typing import NamedTuple
 
-from run import replace_between
+from publish import replace_between
 
 from txndb.cluster.node import Node
 from txndb.cluster.policy import ClusterSettings, Policy

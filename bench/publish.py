@@ -1,0 +1,48 @@
+"""Writes a benchmark's table into the manual, which shows neither goals nor more digits than a rerun would confirm."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+GOALS = ("goal", "floor")
+EXACT = ("clients", "nodes", "tables", "elections")
+
+
+def _two_digits(found: re.Match[str]) -> str:
+    value = float(f"{float(found[0].replace(',', '')):.2g}")
+    if value >= 10 or "." not in found[0]:
+        return f"{value:,.0f}"
+    return min(found[0], f"{value:#.2g}", key=len)
+
+
+def for_manual(text: str) -> str:
+    """Return the text with its tables rounded to two digits, and without their goals."""
+    lines, header = [], []
+    for line in text.replace(" **missed**", "").splitlines():
+        if not line.startswith("|"):
+            lines.append(line)
+            header = []
+            continue
+        cells = [cell.strip() for cell in line.split("|")[1:-1]]
+        if header:
+            cells[1:] = [
+                cell
+                if title in EXACT or cell[:1].isalpha()
+                else re.sub(r"\d[\d,]*(\.\d+)?", _two_digits, cell)
+                for title, cell in zip(header[1:], cells[1:], strict=True)
+            ]
+        header = header or cells
+        lines.append(
+            f"| {' | '.join(cell for title, cell in zip(header, cells, strict=True) if title not in GOALS)} |"
+        )
+    return "\n".join(lines) + "\n"
+
+
+def replace_between(path: Path, name: str, text: str) -> None:
+    """Put a table in the place of the one between a file's two markers of this name."""
+    begin, end = f"<!-- {name} -->\n", f"<!-- /{name} -->"
+    head, found, rest = path.read_text("utf-8").partition(begin)
+    if not found:
+        raise SystemExit(f"{path} has no marker {begin.strip()}")
+    path.write_text(f"{head}{begin}\n{for_manual(text)}\n{end}{rest.partition(end)[2]}", "utf-8")
