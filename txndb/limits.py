@@ -204,11 +204,20 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """How long an old version stays readable. Each range uses its leader's value."""
     backup_hold_us: int = 26 * 3600 * 1_000_000
     """How long versions are kept for the next incremental backup: enough for one a day."""
+    backup_file_bytes: int = 8 * 1024 * 1024
+    """The size of a backup's files before compression. A backup or restore saves a checkpoint after each file."""
+    job_claim_us: int = 10_000_000
+    """How long a job's node may be silent before another node adopts the job."""
+    s3_request_us: int = 60_000_000
+    """A request to S3 that takes longer is given up and sent again."""
+    s3_retry_us: int = 300_000_000
+    """How long a request to S3 is retried after transient errors."""
     slow_statement_us: int = 1_000_000
     """A statement that takes longer is logged."""
 
 
 CEILINGS: Final = {
+    "backup_file_bytes": 256 * 1024 * 1024,
     "message_bytes": MESSAGE_BYTES_MAX,
     "statement_bytes": STATEMENT_BYTES_MAX,
     "parameters": PARAMETERS_MAX,

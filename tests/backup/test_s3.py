@@ -1,30 +1,46 @@
-"""Every kind of object, from one real node through an S3 server to another. pg_dump is the judge."""
+"""Backups to an S3 server: every kind of object, judged by pg_dump, and the faults of a proxy before the server."""
 
 import asyncio
+import os
+import socket
+from contextlib import closing
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Event, Thread
 from urllib.request import Request, urlopen
 
 import psycopg
 import pytest
 
+import txndb
 from tests.sql.dump.test_round_trip import SCRIPT, definitions, restored, rows
 from txndb.errors import SqlError
+from txndb.limits import NodeLimits
+from txndb.server.disk import s3
 from txndb.server.disk.locations import open_location
 from txndb.tools.localcluster import LocalCluster
 
 
-@pytest.fixture
-def bucket(monkeypatch):
+@pytest.fixture(scope="module")
+def endpoint():
     from moto.server import ThreadedMotoServer
 
     server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
-    endpoint = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
+    url = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
+    urlopen(Request(f"{url}/backups", method="PUT")).close()
+    yield url
+    server.stop()
+
+
+@pytest.fixture
+def bucket(endpoint, monkeypatch):
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
     monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "test")
-    urlopen(Request(f"{endpoint}/backups", method="PUT")).close()
-    yield "s3://backups"
-    server.stop()
+    return "s3://backups"
 
 
 def test_a_missing_object_is_reported_like_a_missing_file(bucket):
@@ -51,3 +67,120 @@ def test_a_cluster_is_restored_into_a_new_one(bucket, tmp_path):
         assert (definitions(copy), rows(copy)) == (definitions(first), rows(first))
         with psycopg.connect(copy) as conn:
             assert conn.execute("SHOW work_mem").fetchone() == ("7MB",)
+
+
+class Proxy(ThreadingHTTPServer):
+    """Stands before the S3 server. Each of `faults` spoils one request: a status, "hang", "stall" or "drop"."""
+
+    def __init__(self, upstream):
+        super().__init__(("127.0.0.1", 0), ProxyHandler)
+        self.upstream = upstream
+        self.faults = []
+        self.closing = Event()
+
+
+class ProxyHandler(BaseHTTPRequestHandler):
+    def handle_request(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        fault = self.server.faults.pop(0) if self.server.faults else None
+        if isinstance(fault, int):
+            self.answer(
+                fault, {}, b"<Error><Code>Code</Code><Message>No.</Message><Token>sesame</Token></Error>"
+            )
+        elif fault == "hang":
+            self.server.closing.wait()
+        elif fault != "drop":
+            with closing(HTTPConnection(self.server.upstream)) as upstream:
+                upstream.request(self.command, self.path, body, dict(self.headers))
+                response = upstream.getresponse()
+                self.answer(response.status, dict(response.headers), response.read(), stalls=fault == "stall")
+
+    do_GET = do_PUT = do_POST = do_DELETE = handle_request
+
+    def answer(self, status, headers, body, *, stalls=False):
+        self.send_response_only(status)
+        for name, value in (headers | {"Content-Length": len(body)}).items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body[: len(body) // 2] if stalls else body)
+        if stalls:
+            self.server.closing.wait()
+
+
+@pytest.fixture
+def proxy(bucket, monkeypatch):
+    with Proxy(os.environ["AWS_ENDPOINT_URL"].removeprefix("http://")) as server:
+        thread = Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setattr(s3, "FIRST_PAUSE_S", 0.001)
+        monkeypatch.setattr(s3, "LONGEST_PAUSE_S", 0.002)
+        yield server
+        server.closing.set()
+        server.shutdown()
+        thread.join()
+
+
+def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):
+    async def run():
+        location = open_location(f"{bucket}/prefix", NodeLimits(s3_request_us=150_000))
+        for request, faults, expected in (
+            (lambda: location.write("a/b", b"data"), [503] * 20 + [500, 429, "drop", "hang"], None),
+            (lambda: location.read("a/b"), [503, "drop", "hang", "stall"], b"data"),
+            (location.names, [503, "stall"], ["a"]),
+            (lambda: location.names("a"), ["drop"], ["b"]),
+            (lambda: location.delete("a/b"), [503, "drop"], None),
+            (location.names, [], []),
+        ):
+            proxy.faults = faults
+            assert (await request(), faults) == (expected, [])
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(("status", "is_retried"), [(503, True), (403, False), (400, False)])
+def test_a_lasting_error_is_reported_without_the_rest_of_the_answer(bucket, proxy, status, is_retried):
+    proxy.faults = [status] * 10_000
+    with pytest.raises(
+        SqlError, match=f"could not write {bucket}/a: {status} [A-Za-z ]+: Code: No.$"
+    ) as caught:
+        asyncio.run(open_location(bucket, NodeLimits(s3_retry_us=100_000)).write("a", b""))
+    assert (caught.value.code, len(proxy.faults) < 9_999) == ("58030", is_retried)
+
+
+def test_a_store_that_has_never_answered_is_given_up_early(bucket, monkeypatch):
+    monkeypatch.setattr(s3, "FIRST_CONTACT_S", 0.05)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{unused.getsockname()[1]}")
+        with pytest.raises(SqlError, match="Connection refused") as caught:
+            asyncio.run(open_location(bucket).names())
+    assert "AWS_ENDPOINT_URL" in caught.value.hint
+
+
+def test_a_bad_setting_is_named_and_the_session_lives(bucket, monkeypatch):
+    address = os.environ["AWS_ENDPOINT_URL"].removeprefix("http://")
+    with txndb.connect(":memory:", autocommit=True) as conn:
+        for name, value in (
+            ("AWS_ENDPOINT_URL", address),
+            ("AWS_ENDPOINT_URL", f"ftp://{address}"),
+            ("AWS_ENDPOINT_URL", f"http://user:sesame@{address}"),
+            ("AWS_ENDPOINT_URL", f"http://{address}/a b"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:port"),
+            ("AWS_REGION", "eu west"),
+            ("AWS_ACCESS_KEY_ID", "sesame\n"),
+        ):
+            with monkeypatch.context() as patch, pytest.raises(txndb.Error, match=name) as caught:
+                patch.setenv(name, value)
+                conn.execute(f"BACKUP INTO '{bucket}'")
+            assert caught.value.sqlstate == "22023" and "sesame" not in str(caught.value)
+        for location in (
+            f"{bucket}/a?AWS_REGION=sesame",
+            "s3://key:sesame@backups",
+            "s3://",
+            f"{bucket}/a//b",
+        ):
+            with pytest.raises(txndb.Error) as caught:
+                conn.execute(f"BACKUP INTO '{location}'")
+            assert caught.value.sqlstate == "22023" and "sesame" not in str(caught.value)
+        conn.execute(f"BACKUP INTO '{bucket}/fine'")

@@ -274,7 +274,7 @@ class FakeTxn:
     async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         return False
 
-    async def ingest(self, writes: Sequence[KeyValue]) -> None:
+    async def ingest(self, writes: Sequence[KeyValue], at: Timestamp | None = None) -> None:
         raise AssertionError("nothing is owned")
 
     def savepoint(self) -> int:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from txndb.clock import TimeSource
 from txndb.ids import NodeId
+from txndb.limits import NodeLimits
 from txndb.sql.backup.archive import Location
 from txndb.sql.executor.memory import Scratch
 from txndb.storage.disk import Disk
@@ -109,7 +110,7 @@ class Environment(Protocol):
     def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:
         """Open an empty database for columnar copies. This blocks."""
 
-    async def open_location(self, address: str) -> Location:
+    async def open_location(self, address: str, limits: NodeLimits) -> Location:
         """Open a directory or a bucket for backups."""
 
     def event(self, message: str) -> None:

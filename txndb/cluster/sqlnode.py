@@ -134,7 +134,7 @@ class SqlNode:
 
     async def open_location(self, address: str) -> Location:
         """Open a backup location."""
-        return await self._node.env.open_location(address)
+        return await self._node.env.open_location(address, self._node.limits)
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         """Begin or end recording on all nodes."""

@@ -23,7 +23,7 @@ from txndb import platform
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
-from txndb.limits import PAGE_CACHE_BYTES_MIN
+from txndb.limits import PAGE_CACHE_BYTES_MIN, NodeLimits
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
@@ -159,8 +159,8 @@ class RealEnvironment:
             directory = self._data.columnar_path
         return DuckDatabase(directory, memory_bytes, spill_bytes, in_memory=self._data is None)
 
-    async def open_location(self, address: str) -> Location:
-        return await asyncio.to_thread(open_location, address)
+    async def open_location(self, address: str, limits: NodeLimits) -> Location:
+        return await asyncio.to_thread(open_location, address, limits)
 
     def event(self, message: str) -> None:
         self._event(message)

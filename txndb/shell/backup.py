@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import closing, suppress
+from functools import wraps
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import click
 from rich.console import Console
@@ -19,6 +21,7 @@ from txndb.shell.main import open_target
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 _POLL_S: Final = 0.5
+_SECRET_BYTES_MAX: Final = 4096
 _PROGRESS: Final = """SELECT phase, backup_streamed, backup_total, tablespaces_streamed, tablespaces_total
     FROM pg_stat_progress_basebackup WHERE pid = %s"""
 
@@ -30,6 +33,39 @@ _databases = click.option(
     "--database", "databases", multiple=True, help="Only this database; may be repeated."
 )
 _tables = click.option("--table", "tables", multiple=True, help="Only this [schema.]table; may be repeated.")
+_detached = click.option("--detached", is_flag=True, help="Print the job's id, and do not wait for it.")
+
+
+def _encryption(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options for a passphrase or key, which reach the command as `secret`: a list of options for WITH."""
+
+    @click.option(
+        "--passphrase-file", type=click.File("rb"), help="A file with the passphrase, or - for stdin."
+    )
+    @click.option("--key-file", type=click.File("rb"), help="A file with the key, as 64 hexadecimal digits.")
+    @wraps(command)
+    def run(passphrase_file: BinaryIO | None, key_file: BinaryIO | None, **others: Any) -> None:
+        if passphrase_file and key_file:
+            raise click.UsageError("Give --passphrase-file or --key-file, not both.")
+        files = {"encryption_passphrase": passphrase_file, "encryption_key": key_file}
+        command(secret=[f"{name} = {_read_secret(file)}" for name, file in files.items() if file], **others)
+
+    return run
+
+
+def _read_secret(file: BinaryIO) -> str:
+    """Return a file's only line as a literal."""
+    data = file.read(_SECRET_BYTES_MAX + 1)
+    text = data.decode("utf-8-sig", "replace").rstrip("\r\n")
+    if not text or len(data) > _SECRET_BYTES_MAX or not set(text).isdisjoint("\0\n\ufffd"):
+        raise click.UsageError(
+            f"The passphrase or key must be one line of UTF-8, of 1 to {_SECRET_BYTES_MAX} bytes."
+        )
+    return quote_literal(text)
+
+
+def _with(options: list[str]) -> str:
+    return f" WITH {', '.join(options)}" if options else ""
 
 
 def _target(databases: tuple[str, ...], tables: tuple[str, ...]) -> str:
@@ -53,6 +89,13 @@ def _show_progress(busy: Connection, pid: int, work: Future[Any]) -> None:
                 bar.update(task, description=f"{phase} {decimal(size)}", completed=done, total=total)
 
 
+def _describe(_name: str, kind: str, target: str, since: Any, until: Any, size: int, *cluster: str) -> str:
+    covered = f"at {until}" if kind == "full" else f"from {since} to {until}"
+    return f"{kind} backup of {target} {covered}, {decimal(size)}" + "".join(
+        f", cluster {one}" for one in cluster
+    )
+
+
 def _run(url: str | None, sql: str) -> None:
     try:
         with closing(open_target(url)) as conn, ThreadPoolExecutor(1) as pool:
@@ -63,12 +106,8 @@ def _run(url: str | None, sql: str) -> None:
                 work.result()
             except KeyboardInterrupt:
                 conn.cancel()
-            for _, kind, target, since, until, size, *cluster in work.result():
-                covered = f"at {until}" if kind == "full" else f"from {since} to {until}"
-                click.echo(
-                    f"{kind} backup of {target} {covered}, {decimal(size)}"
-                    + "".join(f", cluster {one}" for one in cluster)
-                )
+            for row in work.result():
+                click.echo(_describe(*row) if len(row) > 1 else f"job {row[0]}")
             for notice in conn.notices:
                 click.echo(notice, err=True)
     except Error as error:
@@ -94,6 +133,8 @@ def command() -> None:
 @click.option("--incremental", is_flag=True, help="Only what has changed since the latest backup there.")
 @click.option("--no-hold", is_flag=True, help="No increment will follow: keep no old versions for one.")
 @click.option("--allow-other-cluster", is_flag=True, help="Write behind the backups of another cluster.")
+@_detached
+@_encryption
 def create(
     location: str,
     url: str | None,
@@ -102,11 +143,13 @@ def create(
     incremental: bool,
     no_hold: bool,
     allow_other_cluster: bool,
+    detached: bool,
+    secret: list[str],
 ) -> None:
     """Back up the cluster while it serves."""
     into = "LATEST IN " * incremental + quote_literal(location)
-    options = ", ".join(["no_hold"] * no_hold + ["allow_other_cluster"] * allow_other_cluster)
-    _run(url, f"BACKUP {_target(databases, tables)} INTO {into}" + (f" WITH {options}" if options else ""))
+    options = ["no_hold"] * no_hold + ["allow_other_cluster"] * allow_other_cluster + ["detached"] * detached
+    _run(url, f"BACKUP {_target(databases, tables)} INTO {into}{_with(options + secret)}")
 
 
 @command.command()
@@ -122,6 +165,8 @@ def create(
     is_flag=True,
     help="Leave out keys to tables that are not restored.",
 )
+@_detached
+@_encryption
 def restore(
     location: str,
     url: str | None,
@@ -130,31 +175,36 @@ def restore(
     at: str | None,
     into: str | None,
     skip: bool,
+    detached: bool,
+    secret: list[str],
 ) -> None:
     """Restore all that a backup has, or part of it. Nothing is overwritten."""
     if into and not (databases or tables):
         raise click.UsageError("--into needs --database or --table.")
-    options = ["skip_missing_foreign_keys"] * skip
+    options = ["skip_missing_foreign_keys"] * skip + ["detached"] * detached + secret
     if into:
         options.append(f"{'into_db' if tables else 'new_db_name'} = {quote_literal(into)}")
     sql = f"RESTORE {_target(databases, tables)} FROM {quote_literal(location)}"
     sql += f" AS OF SYSTEM TIME {quote_literal(at)}" if at else ""
-    _run(url, f"{sql} WITH {', '.join(options)}" if options else sql)
-    click.echo("restored")
+    _run(url, sql + _with(options))
+    if not detached:
+        click.echo("restored")
 
 
 @command.command("list")
 @_location
 @_url
-def list_(location: str, url: str | None) -> None:
+@_encryption
+def list_(location: str, url: str | None, secret: list[str]) -> None:
     """Show the backups, the times they cover and their clusters. Needs no cluster."""
-    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)} WITH details")
+    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)}{_with(['details', *secret])}")
 
 
 @command.command()
 @_location
 @_url
-def verify(location: str, url: str | None) -> None:
+@_encryption
+def verify(location: str, url: str | None, secret: list[str]) -> None:
     """Read every file and compare its checksum. Needs no cluster."""
-    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)} WITH check_files, details")
+    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)}{_with(['check_files', 'details', *secret])}")
     click.echo("all files are intact")

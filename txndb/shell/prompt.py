@@ -20,7 +20,10 @@ from txndb.shell.runner import Failed, Quit, Runner
 from txndb.shell.statements import bare_command, cut, is_blank, split_command
 
 _MARKS: Final = {"I": "", "T": "*", "E": "!"}
-_SECRET: Final = re.compile(r"\bpassword\s*(?:e?'|u&'|\$)|password=|://[^/\s]*:[^/\s]*@", re.IGNORECASE)
+_SECRET: Final = re.compile(
+    r"\bpassword\s*(?:e?'|u&'|\$)|password=|\bencryption_(?:key|passphrase)\b|://[^/\s]*:[^/\s]*@",
+    re.IGNORECASE,
+)
 
 
 class _PasswordFreeHistory(FileHistory):

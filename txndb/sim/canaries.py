@@ -25,7 +25,7 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.sim.options import LATE_WRITE, SHARD, SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.options import JOB, LATE_WRITE, SHARD, SQL_WORKLOADS, WORKLOADS, WorldOptions
 from txndb.sim.overload import overloaded
 from txndb.sim.run import Request, commit, run_seed
 from txndb.sim.world import Report
@@ -147,6 +147,10 @@ CANARIES: Final = tuple(
         ("F1", "a probe is not answered"),
         ("F2", "a member is suspected on the word of others", DEPOSED),
         ("H2", "a merge of buckets emits all that it has read", (), (SHARD,)),
+        ("J1", "a run of a job goes on after it has lost its claim", (), (JOB,)),
+        ("J3", "all runs of a backup write files of the same names", (), (JOB,)),
+        ("J4", "a restore writes its rows at the current time", (), (JOB,)),
+        ("J6", "a backup's job does not protect the versions that it reads", (), (JOB,)),
         ("snapshot-moment", "every read of a snapshot takes a timestamp of its own"),
         ("sequence-unlocked", "a block of a sequence's numbers is taken without locking the sequence"),
         ("sequence-kept", "setval() does not recall the blocks of nodes", (), ("restarts",)),
@@ -243,6 +247,7 @@ def catcher(request: Request, report: Report) -> str:
         ("catalog leases, invariant", "invariant of the catalog leases"),
         ("race: ", "columns of racing DDL"),
         ("late write: ", "a write against a new constraint"),
+        ("jobs: ", "results of jobs"),
         ("leases: ", "exclusion of leases"),
         ("promises: ", "promises of leaseholders"),
         ("placement: ", "rules of placement"),

@@ -85,6 +85,9 @@ LATE_WRITE: Final = "late_write"
 SHARD: Final = "shard"
 """A run with this action has hash-sharded indexes from its start."""
 SHARD_SHARE: Final = 0.12
+JOB: Final = "job"
+"""The action of `txndb.sim.operators.jobs`."""
+JOB_SHARE: Final = 0.1
 SQL_DATABASE_KINDS: Final = (
     "schema",
     "old_read",
@@ -293,7 +296,19 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
 
 def _with_later_actions(options: WorldOptions) -> WorldOptions:
     """Add the operator actions that are drawn from streams of their own."""
-    return _with_sharding(_with_versions(_with_machines(_with_late_write(_with_feed(options)))))
+    return _with_jobs(_with_sharding(_with_versions(_with_machines(_with_late_write(_with_feed(options))))))
+
+
+def _with_jobs(options: WorldOptions) -> WorldOptions:
+    """Add jobs whose nodes fail to some runs, if their cluster version has jobs and their clocks keep their bound."""
+    is_drawn = derive(options.seed, JOB).random() < JOB_SHARE and LATE_WRITE not in options.database_kinds
+    if not is_drawn or options.first_version < Since.JOBS or not options.real_time_holds:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (JOB,) * max(1, len(options.database_kinds)),
+        database_every_us=min(options.database_every_us, 600_000),
+    )
 
 
 def _with_machines(options: WorldOptions) -> WorldOptions:

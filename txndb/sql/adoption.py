@@ -17,16 +17,20 @@ from typing import Any, Final
 from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError
 from txndb.sql.bridge import bridged
+from txndb.sql.commands.backup_job import BackupDetails, resume_backup
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes
-from txndb.sql.commands.job_runner import attending, has_jobs, run_claimed
+from txndb.sql.commands.job_runner import LocationDetails, attending, has_jobs, run_claimed
+from txndb.sql.commands.restore_job import RestoreDetails, resume_restore
+from txndb.sql.commands.schedules import start_scheduled_job
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import ACTIVE_JOBS, SCHEDULES, JobRecord, JobType, Status, decode_job
+from txndb.sql.jobs.schedules import Schedule, decode_schedule
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_job_session
 
-BUSY_POLL_US: Final = 2_000_000
-IDLE_POLL_US: Final = 30_000_000
+UNREACHABLE_US: Final = 3600 * 1_000_000
+"""How long a job waits for a node that can read its location."""
 ADOPTED_MAX: Final = 8
 """The most jobs that a node runs besides those of its clients' sessions."""
 
@@ -38,9 +42,13 @@ class JobAdopter:
         self._services = services
         self._monotonic_us = monotonic_us
         self._next_poll_us = 0
+        self._busy_poll_us = services.kv.limits.job_claim_us // 5
+        self._idle_poll_us = services.kv.limits.job_claim_us * 3
         self._is_polling = False
         self._tasks: dict[int, asyncio.Task[None]] = {}
         """The jobs and schedules that this node is running or trying to start, by id."""
+        self._unreachable: dict[int, int] = {}
+        """For the jobs whose location this node could not read: the time at which it tries again."""
         services.jobs.poll_soon = self._poll_now
 
     def on_peer_down(self) -> None:
@@ -53,28 +61,44 @@ class JobAdopter:
     def on_time(self) -> None:
         """Called about once a second."""
         if self._next_poll_us <= self._monotonic_us() and not self._is_polling and has_jobs(self._services):
-            self._is_polling, self._next_poll_us = True, self._monotonic_us() + IDLE_POLL_US
+            self._is_polling, self._next_poll_us = True, self._monotonic_us() + self._idle_poll_us
             self._services.host.spawn(self._poll(), "job adoption")
 
     def _poll_within(self, delay_us: int) -> None:
         self._next_poll_us = min(self._next_poll_us, self._monotonic_us() + delay_us)
 
     async def _poll(self) -> None:
+        active: set[int] = set()
         try:
             async for page in self._services.kv.snapshot().scan(ACTIVE_JOBS, prefix_end(SCHEDULES)):
                 for key, row in page:
                     if key.startswith(ACTIVE_JOBS):
-                        self._consider_job(decode_job(row))
+                        record = decode_job(row)
+                        active.add(record.id)
+                        self._consider_job(record)
+                    elif (schedule := decode_schedule(row)).last_job_id not in active:
+                        self._consider_schedule(schedule)
+            self._unreachable = {job_id: at for job_id, at in self._unreachable.items() if job_id in active}
         except TxndbError:
-            self._poll_within(BUSY_POLL_US)
+            self._poll_within(self._busy_poll_us)
         finally:
             self._is_polling = False
+
+    def _consider_schedule(self, schedule: Schedule) -> None:
+        now_us = self._services.wall_us()
+        if schedule.is_due(now_us):
+            self._poll_within(self._busy_poll_us)
+            self._start(schedule.id, partial(start_scheduled_job, self._services, schedule.id))
+        elif not schedule.is_paused:
+            self._poll_within(schedule.next_run_us - now_us)
 
     def _consider_job(self, record: JobRecord) -> None:
         jobs = self._services.jobs
         if record.status is Status.RUNNING:
-            self._poll_within(BUSY_POLL_US)
-        if jobs.is_adoptable(record) and record.id not in jobs.claims and len(self._tasks) < ADOPTED_MAX:
+            self._poll_within(self._busy_poll_us)
+        if record.id in jobs.claims or self._unreachable.get(record.id, 0) > self._monotonic_us():
+            return
+        if jobs.is_adoptable(record) and len(self._tasks) < ADOPTED_MAX:
             self._start(record.id, partial(self._adopt, record))
 
     def _start(self, number: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -92,8 +116,26 @@ class JobAdopter:
         except Exception:  # noqa: BLE001
             self._services.statements.log(f"a job has ended by a fault: {traceback.format_exc()}")
 
+    async def _may_adopt(self, record: JobRecord) -> bool:
+        """Whether this node sees the job's location, and not just a directory of the same name (rule J7). The node at
+        which the job was created needs no such proof, and after a while none does: the run then fails."""
+        services = self._services
+        if record.type is JobType.SCHEMA_CHANGE or record.owner.node == services.host.node:
+            return True
+        if record.modified_us + UNREACHABLE_US <= services.wall_us():
+            return True
+        details = await services.jobs.read_details(record.id, LocationDetails)
+        try:
+            await (await services.admin.open_location(details.location)).read(details.marker)
+        except TxndbError:
+            self._unreachable[record.id] = self._monotonic_us() + self._idle_poll_us
+            return False
+        return True
+
     async def _adopt(self, record: JobRecord) -> None:
         services = self._services
+        if not await self._may_adopt(record):
+            return
         claim = await services.jobs.adopt(record.id)
         if claim is None:
             return
@@ -110,6 +152,10 @@ async def _resume(session: Session, claim: Claim) -> None:
     async def work() -> None:
         jobs = session.services.jobs
         match claim.record.type:
+            case JobType.BACKUP:
+                await resume_backup(session, claim, await jobs.read_details(claim.id, BackupDetails))
+            case JobType.RESTORE:
+                await resume_restore(session, claim, await jobs.read_details(claim.id, RestoreDetails))
             case JobType.SCHEMA_CHANGE:
                 details = await jobs.read_details(claim.id, IndexBuildDetails)
                 await build_indexes(session, claim, details, session.services.kv.limits.lock_wait_us)

@@ -207,9 +207,9 @@ class Txn(ReadView, Protocol):
     async def prepare_ingest(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in [start, end) with `ingest`. Returns False if some members do not support that."""
 
-    async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
+    async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]], at: Timestamp | None = None) -> None:
         """Write immediately and permanently, in spans that were prepared for it and that no other transaction reads
-        yet. A rollback leaves the data for garbage collection."""
+        yet. A rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one."""
 
     def savepoint(self) -> int:
         """Return a mark in the write buffer."""

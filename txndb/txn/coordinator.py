@@ -783,11 +783,11 @@ class Transaction(Reads, Upgrading):
             self._note([(start, high)], EXCLUSIVE)
             start = high
 
-    async def ingest(self, writes: Sequence[api.Write]) -> None:
+    async def ingest(self, writes: Sequence[api.Write], at: Timestamp | None = None) -> None:
         """Immediately write keys that no other transaction can see. The commit is ordered after that (T5)."""
         self._check_not_wounded()
         must_be_bounded(self._gateway)
-        at = (
+        at = at or (
             self._gateway.clock.now()
             if self._gateway.version_in_use >= Since.UNLOCKED_INGEST
             else Timestamp(0)

@@ -20,6 +20,7 @@ from txndb.sim.broken import (
     batching,
     catalog,
     columnar,
+    jobs,
     placement,
     raft,
     raftlog,
@@ -44,6 +45,7 @@ _PARTS: Final = (
     columnar,
     wires,
     placement,
+    jobs,
 )
 BROKEN: Final[dict[str, list[Variant]]] = {}
 """For each rule, the replacements that switch it off."""

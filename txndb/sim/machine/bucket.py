@@ -1,10 +1,12 @@
-"""A backup location that all machines can reach and that loses nothing."""
+"""A backup location that loses nothing. All machines share it, unless its address begins with /local/."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
+
+from txndb.errors import sql_error
 
 T = TypeVar("T")
 _CALL_S: Final = 0.01
@@ -15,16 +17,24 @@ class Bucket:
 
     def __init__(self, address: str) -> None:
         self.address = address
-        self._files: dict[str, bytes] = {}
+        self.files: dict[str, bytes] = {}
 
-    async def names(self) -> list[str]:
-        return await self.run_blocking(lambda: [name for name in self._files if "/" not in name])
+    async def names(self, directory: str = "") -> list[str]:
+        prefix = f"{directory}/" if directory else ""
+        inside = await self.run_blocking(lambda: [name for name in self.files if name.startswith(prefix)])
+        return sorted({name.removeprefix(prefix).partition("/")[0] for name in inside})
 
     async def read(self, name: str) -> bytes:
-        return await self.run_blocking(lambda: self._files[name])
+        data = await self.run_blocking(lambda: self.files.get(name))
+        if data is None:
+            raise sql_error("58P01", f"could not read {self.address}/{name}: No such file or directory")
+        return data
 
     async def write(self, name: str, data: bytes) -> None:
-        await self.run_blocking(lambda: self._files.setdefault(name, data))
+        await self.run_blocking(lambda: self.files.update({name: data}))
+
+    async def delete(self, name: str) -> None:
+        await self.run_blocking(lambda: self.files.pop(name, None))
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         await asyncio.sleep(_CALL_S)

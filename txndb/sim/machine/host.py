@@ -26,7 +26,7 @@ from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
-from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN
+from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN, NodeLimits
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
@@ -211,8 +211,9 @@ class SimEnvironment:
     def open_engine(self) -> Engine:
         return self.host.store.open(self.host.shared.engine_flush_bytes)
 
-    async def open_location(self, address: str) -> Bucket:
-        return self.host.shared.buckets.setdefault(address, Bucket(address))
+    async def open_location(self, address: str, limits: NodeLimits) -> Bucket:
+        name = f"n{self.host.machine}:{address}" if address.startswith("/local/") else address
+        return self.host.shared.buckets.setdefault(name, Bucket(address))
 
     def open_worker(self, name: str) -> IoExecutor:
         return SimIo(self.incarnation, Random(self.rand.randrange(1 << 32)), WORKER_TIMES)

@@ -6,7 +6,7 @@ after the close, which must lose nothing. It adds and drops indexes and columns 
 (`txndb.sim.operators.schemarace`) or a change with a write (`txndb.sim.operators.latewrite`), and repeats historical
 reads during garbage collection (`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with
 bounded staleness (`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one. It
-gives indexes buckets (`txndb.sim.operators.sharding`).
+gives indexes buckets (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail (`txndb.sim.operators.jobs`).
 
 It has its own schedule, so that the nemesis draws the same faults with or without it.
 """
@@ -26,12 +26,13 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.backups import BackupActor
 from txndb.sim.operators.feed import Feed
+from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
-from txndb.sim.options import FEED_KINDS, LATE_WRITE, SHARD, WorldOptions
+from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
@@ -75,6 +76,7 @@ class Operator:
         self._schema = SchemaActor(client, SCHEMA_CLIENT, trace, problem)
         self._race = SchemaRace(hosts, trace, problem)
         self._backups = BackupActor(hosts, trace, problem)
+        self._jobs = JobActor(hosts, trace, problem)
         self._past = PastReader(client, PAST_CLIENT, trace, problem)
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._actions: dict[str, Callable[[Random], Awaitable[None]]] = {
@@ -86,6 +88,7 @@ class Operator:
             "backup": self._backups.act,
             "old_read": self._past.act,
             "upgrade": self._upgrade,
+            JOB: self._jobs.act,
             SHARD: self._sharder.act,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **({LATE_WRITE: self._late.act} if self._late else {}),
@@ -98,6 +101,8 @@ class Operator:
             await self._sharder.set_up(client, derive(self._options.seed, "sharding"))
         if self._feed is not None:
             await self._feed.set_up(client)
+        if JOB in self._options.database_kinds:
+            await self._jobs.set_up()
         if self._late is not None:
             await self._late.set_up(client)
 
@@ -128,6 +133,7 @@ class Operator:
     async def check(self, client: Client) -> list[str]:
         """Return the problems with the results of the operator's actions, once the cluster is idle."""
         await self._backups.check()
+        await self._jobs.check()
         if self._feed is not None:
             await self._feed.check(client)
         problems = await self._race.check(client)

@@ -1,11 +1,16 @@
-"""The files of backups, format 1.
+"""The files of backups, formats 1 and 2.
 
-    NAME.manifest       written last: without it there is no backup
+    NAME/started        written first by a job: a node that can read it may adopt the job
     NAME/000000.data    pages of versions (`txndb.storage.history`), each with the index that it is of
+    NAME/000001-2.data  the same, written by the job's second run
+    NAME.manifest       without it there is no backup
     NAME/done           empty, written after the manifest: it tells a lost manifest from a backup that failed
 
 A name begins with the backup's time. A manifest is JSON behind a line with its SHA-256, and has that of each file. A
-file is a msgpack list of pages, compressed by zlib. No file is ever changed.
+file is a msgpack list of pages, compressed by zlib. No data file is ever changed.
+
+Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
+in an `Envelope`, and checksums are those of the encrypted bytes. A backup that needs neither has format 1.
 """
 
 from __future__ import annotations
@@ -15,21 +20,23 @@ import re
 import zlib
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
 import msgspec
 
 from txndb.errors import SqlError, sql_error
+from txndb.ids import Timestamp, physical_us
+from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.storage.history import Version
 
 T = TypeVar("T")
-FORMAT: Final = 1
-FILE_BYTES: Final = 8 * 1024 * 1024
-"""The size is measured before compression."""
-_MANIFEST: Final = ".manifest"
-_DONE: Final = "/done"
+FORMAT: Final = 2
+MANIFEST: Final = ".manifest"
+DONE: Final = "/done"
+STARTED: Final = "/started"
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
 Index = tuple[int, int]
@@ -47,8 +54,8 @@ class Location(Protocol):
     address: str
     """The canonical form of the address."""
 
-    async def names(self) -> list[str]:
-        """List the top-level files and directories."""
+    async def names(self, directory: str = "") -> list[str]:
+        """List the files and directories in a directory, or at the top level."""
 
     async def read(self, name: str) -> bytes:
         """Read a whole file."""
@@ -56,16 +63,21 @@ class Location(Protocol):
     async def write(self, name: str, data: bytes) -> None:
         """Write a new file atomically and durably."""
 
+    async def delete(self, name: str) -> None:
+        """Delete a file if it exists, and its directory if that becomes empty."""
+
     async def run_blocking(self, work: Callable[[], T]) -> T:
         """Run `work` outside the node's event loop."""
 
 
-class DataFile(msgspec.Struct, frozen=True):
+class DataFile(msgspec.Struct, frozen=True, omit_defaults=True):
     """One file, and the indexes that have pages in it."""
 
     size: int
     sha256: str
     indexes: list[Index]
+    run: int = 1
+    """The run of the job that wrote the file. Each run has file names of its own (rule J3)."""
 
 
 class BackupTarget(msgspec.Struct, frozen=True):
@@ -79,7 +91,7 @@ class BackupTarget(msgspec.Struct, frozen=True):
 class Manifest(msgspec.Struct, kw_only=True):
     """A backup's metadata. With its bases it restores any time from `since` to `at` (equal in a full backup)."""
 
-    format: int = FORMAT
+    format: int = 1
     cluster_version: int
     cluster: str
     name: str
@@ -93,9 +105,34 @@ class Manifest(msgspec.Struct, kw_only=True):
     continued: list[Index] = []
     """The indexes for which the backup has only the changes."""
     files: list[DataFile] = []
+    encryption: Derivation | None = None
+    schedule: int = 0
+    """The id of the schedule that took the backup, if one did."""
 
-    def file_name(self, number: int) -> str:
-        return f"{self.name}/{number:06d}.data"
+    def file_name(self, number: int, run: int) -> str:
+        return f"{self.name}/{number:06d}{f'-{run}' if run > 1 else ''}.data"
+
+    @property
+    def file_names(self) -> list[str]:
+        return [self.file_name(number, file.run) for number, file in enumerate(self.files)]
+
+    @property
+    def started_text(self) -> bytes:
+        return f"cluster {self.cluster}, schedule {self.schedule}\n".encode()
+
+
+class Envelope(msgspec.Struct):
+    """An encrypted manifest. One in clear decodes as this too, without a `ciphertext`."""
+
+    format: int
+    encryption: Derivation | None = None
+    ciphertext: bytes = b""
+
+
+def name_prefix(at: int) -> str:
+    """Return the prefix of the name of a backup taken at time `at`."""
+    when = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=physical_us(Timestamp(at)))
+    return f"{when:%Y%m%dT%H%M%S.%f}Z"
 
 
 def _checksum(data: bytes) -> str:
@@ -114,17 +151,18 @@ def _damaged(name: str) -> BadFileError:
     return BadFileError("58030", f'backup file "{name}" is damaged: its checksum does not match')
 
 
-def _unpack(name: str, data: bytes, checksum: str) -> list[tuple[Index, bytes]]:
+def _unpack(name: str, data: bytes, checksum: str, key: BackupKey | None) -> list[tuple[Index, bytes]]:
     if _checksum(data) != checksum:
         raise _damaged(name)
-    return _decode_file(zlib.decompress(data))
+    return _decode_file(zlib.decompress(key.decrypt(name, data) if key else data))
 
 
 class Archive:
     """The backups at one location."""
 
-    def __init__(self, location: Location, progress: CopyProgress) -> None:
+    def __init__(self, location: Location, progress: CopyProgress, keyring: Keyring) -> None:
         self.location = location
+        self.keyring = keyring
         self.progress = progress
         self.unfinished: list[str] = []
         """The directories with neither a manifest nor a `done` file."""
@@ -134,14 +172,23 @@ class Archive:
     async def names(self) -> list[str]:
         """List the completed backups, oldest first. Some may have lost their manifest since."""
         top = await self.location.names()
-        found = {name.removesuffix(_MANIFEST) for name in top if name.endswith(_MANIFEST)}
+        found = {name.removesuffix(MANIFEST) for name in top if name.endswith(MANIFEST)}
         for name in top:
             if name not in found and _NAME.fullmatch(name):
                 with suppress(BadFileError):
-                    await self._read(name + _DONE)
+                    await self.read(name + DONE)
                     found.add(name)
         self.unfinished = sorted(name for name in top if name not in found and _NAME.fullmatch(name))
         return sorted(found)
+
+    async def require_names(self) -> list[str]:
+        names = await self.names()
+        if not names:
+            raise sql_error("58P01", f"there is no backup in {self.location.address}")
+        return names
+
+    async def key_for(self, name: str, derivation: Derivation | None) -> BackupKey | None:
+        return await self.keyring.key_for(name, derivation, self.location.run_blocking)
 
     async def intact(self, names: Sequence[str]) -> AsyncIterator[Manifest]:
         """Yield the readable manifests, and record the errors of the others in `faults`."""
@@ -169,7 +216,7 @@ class Archive:
             elif backup.base and backup.base not in listed:
                 await self.is_restorable(backup)
 
-    async def _read(self, name: str) -> bytes:
+    async def read(self, name: str) -> bytes:
         try:
             return await self.location.read(name)
         except SqlError as error:
@@ -178,11 +225,14 @@ class Archive:
             raise BadFileError(error.code, error.message) from None
 
     async def manifest(self, name: str) -> Manifest:
-        checksum, _, text = (await self._read(name + _MANIFEST)).partition(b"\n")
+        checksum, _, text = (await self.read(name + MANIFEST)).partition(b"\n")
         if checksum != _checksum(text).encode():
-            raise _damaged(name + _MANIFEST)
+            raise _damaged(name + MANIFEST)
         if msgspec.json.decode(text)["format"] > FORMAT:
             raise sql_error("0A000", f'backup "{name}" was written by a later release of txndb')
+        envelope = msgspec.json.decode(text, type=Envelope)
+        if (key := await self.key_for(name, envelope.encryption)) is not None:
+            text = key.decrypt(name + MANIFEST, envelope.ciphertext)
         return msgspec.json.decode(text, type=Manifest)
 
     async def chain(self, last: Manifest) -> list[Manifest]:
@@ -196,19 +246,28 @@ class Archive:
         """Yield the pages of the given indexes in order."""
         for number, file in enumerate(backup.files):
             if any(index in indexes for index in file.indexes):
-                name = backup.file_name(number)
-                data = await self._read(name)
-                for index, page in await self.location.run_blocking(
-                    partial(_unpack, name, data, file.sha256)
-                ):
-                    if index in indexes:
-                        yield index, page
-                self.progress.bytes_done += file.size
+                for pair in await self.file_pages(backup, number):
+                    if pair[0] in indexes:
+                        yield pair
+
+    async def file_pages(self, backup: Manifest, number: int) -> list[tuple[Index, bytes]]:
+        """Read one data file."""
+        file, key = backup.files[number], await self.key_for(backup.name, backup.encryption)
+        name = backup.file_name(number, file.run)
+        pages = await self.location.run_blocking(
+            partial(_unpack, name, await self.read(name), file.sha256, key)
+        )
+        self.progress.bytes_done += file.size
+        return pages
 
     async def verify(self, backups: list[Manifest]) -> None:
         """Read all files, and raise for the first that is missing or damaged, including a skipped manifest."""
         for error in self.faults.values():
             raise error
+        await self.verify_files(backups)
+
+    async def verify_files(self, backups: list[Manifest]) -> None:
+        self.progress.bytes_done = 0
         self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
         for backup in backups:
             async for _, page in self.pages(backup, {CATALOG_INDEX, *backup.whole, *backup.continued}):
@@ -216,37 +275,50 @@ class Archive:
 
 
 class BackupWriter:
-    """Writes the files of one backup."""
+    """Writes the files of one run of a backup, and adds them to its manifest."""
 
-    def __init__(self, archive: Archive, backup: Manifest) -> None:
+    def __init__(
+        self, archive: Archive, backup: Manifest, run: int, random_bytes: Callable[[int], bytes]
+    ) -> None:
         self._archive = archive
         self._backup = backup
+        self._run = run
+        self._random_bytes = random_bytes
         self._pages: list[tuple[Index, bytes]] = []
-        self._size = 0
+        self.pending_bytes = 0
 
-    async def add(self, index: Index, page: bytes) -> None:
+    def add(self, index: Index, page: bytes) -> None:
         self._pages.append((index, page))
-        self._size += len(page)
-        if self._size >= FILE_BYTES:
-            await self.end_file()
+        self.pending_bytes += len(page)
+
+    async def _encrypted(self, name: str, data: bytes) -> bytes:
+        key = await self._archive.key_for(self._backup.name, self._backup.encryption)
+        if key is None:
+            return data
+        nonce = self._random_bytes(NONCE_BYTES)
+        return await self._archive.location.run_blocking(partial(key.encrypt, name, data, nonce))
 
     async def end_file(self) -> None:
-        pages, self._pages, self._size = self._pages, [], 0
+        pages, self._pages, self.pending_bytes = self._pages, [], 0
         if not pages:
             return
         location, files = self._archive.location, self._backup.files
+        name = self._backup.file_name(len(files), self._run)
         data = await location.run_blocking(lambda: zlib.compress(msgspec.msgpack.encode(pages), 1))
-        await location.write(self._backup.file_name(len(files)), data)
+        data = await self._encrypted(name, data)
+        await location.write(name, data)
         checksum = await location.run_blocking(partial(_checksum, data))
-        files.append(DataFile(len(data), checksum, sorted({index for index, _ in pages})))
+        files.append(DataFile(len(data), checksum, sorted({index for index, _ in pages}), self._run))
         self._archive.progress.bytes_done += len(data)
 
-    async def finish(self) -> None:
+    async def write_manifest(self) -> None:
         """Write the manifest, which makes the backup exist."""
-        await self.end_file()
-        text = msgspec.json.encode(self._backup)
-        await self._archive.location.write(
-            self._backup.name + _MANIFEST, _checksum(text).encode() + b"\n" + text
-        )
+        backup, location = self._backup, self._archive.location
+        if backup.encryption or any(file.run > 1 for file in backup.files):
+            backup.format = FORMAT
+        name, text = backup.name + MANIFEST, msgspec.json.encode(backup)
+        if backup.encryption:
+            text = msgspec.json.encode(Envelope(FORMAT, backup.encryption, await self._encrypted(name, text)))
+        await location.write(name, _checksum(text).encode() + b"\n" + text)
         with suppress(SqlError):  # the backup is complete without it
-            await self._archive.location.write(self._backup.name + _DONE, b"")
+            await location.write(backup.name + DONE, b"")

@@ -1,4 +1,4 @@
-"""The backup job: the catalog's history says which indexes existed, and their versions are copied.
+"""Copying a backup's data: the catalog's history says which indexes existed, and their versions are copied.
 
 An index is backfilled at timestamps before its descriptor commits. So an index that the previous backup did not know is
 copied in full, not only its changes.
@@ -6,19 +6,21 @@ copied in full, not only its changes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from itertools import pairwise
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.ids import Timestamp
+from txndb.errors import sql_error
+from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     Archive,
     BackupTarget,
     BackupWriter,
+    DataFile,
     Index,
     Manifest,
     decode_page,
@@ -36,6 +38,7 @@ from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key
 from txndb.storage.history import Period
 from txndb.txn.api import KV
 
+CHECKPOINT_FILES: Final = 256
 Ranges = Callable[[bytes, bytes], Awaitable[Sequence[Sequence[Any]]]]
 """Returns the id, start and end of each range in a span."""
 
@@ -55,32 +58,96 @@ def is_copied(target: BackupTarget, table: TableDesc) -> bool:
     )
 
 
-class BackupJob:
-    """Copies the data of one backup and fills in its manifest."""
+class Position(msgspec.Struct, frozen=True):
+    """The next version to copy: the newest one of `key` that is not above `first_at`, or else the next key's."""
 
-    def __init__(self, kv: KV, archive: Archive, backup: Manifest) -> None:
+    index: Index = CATALOG_INDEX
+    key: bytes = b""
+    first_at: int = TIMESTAMP_MAX
+
+
+class BackupCheckpoint(msgspec.Struct, frozen=True):
+    """Some of the files that are written. The last checkpoint has the position after all of them."""
+
+    files: list[DataFile]
+    position: Position
+
+
+class BackupCopy:
+    """Copies the data of one backup and fills in its manifest. After each file it saves a checkpoint."""
+
+    def __init__(
+        self,
+        kv: KV,
+        archive: Archive,
+        backup: Manifest,
+        writer: BackupWriter,
+        save: Callable[[BackupCheckpoint, int], Awaitable[None]],
+    ) -> None:
         self._snapshot = kv.snapshot(Timestamp(backup.at))
-        self._progress = archive.progress
+        self._file_bytes = kv.limits.backup_file_bytes
+        self._archive = archive
         self._backup = backup
-        self._writer = BackupWriter(archive, backup)
+        self._writer = writer
+        self._save = save
+        self._checkpoint_number = self._first_file = 0
 
-    async def run(self, base: Manifest | None, ranges: Ranges) -> None:
-        backup, known = self._backup, {*base.whole, *base.continued} if base else set()
+    async def run(self, known: Collection[Index], ranges: Ranges, saved: list[BackupCheckpoint]) -> None:
+        """Copy all that follows the saved checkpoints. The base has the `known` indexes."""
+        backup, progress = self._backup, self._archive.progress
+        position = await self._resume(saved) if saved else Position()
+        indexes = await self._copy_catalog(is_copied_before=bool(saved))
+        if not saved:
+            await self._checkpoint(position)
+        backup.continued = [index for index in indexes if index in known]
+        backup.whole = [index for index in indexes if index not in known]
         parts = []
-        for index in await self._copy_catalog():
-            (backup.continued if index in known else backup.whole).append(index)
+        for index in indexes:
             start = index_prefix(*index)
             end = prefix_end(start)
             cuts = [start, *(one[2] for one in (await ranges(start, end))[:-1]), end]
             parts += [(index, *span) for span in pairwise(cuts)]
-        self._progress.parts_total = len(parts)
+        progress.parts_total = len(parts)
         for index, start, end in parts:
-            async for page in self._snapshot.history(start, end, Period(backup.since, index not in known)):
-                await self._writer.add(index, page)
-            self._progress.parts_done += 1
-        await self._writer.finish()
+            if (index, start) > (position.index, position.key):
+                position = Position(index, start)
+            if index == position.index and position.key < end:
+                await self._copy_part(position, end, whole=index not in known)
+                position = Position(index, end)
+            progress.parts_done += 1
+        await self._checkpoint(position)
 
-    async def _copy_catalog(self) -> list[Index]:
+    async def _resume(self, saved: list[BackupCheckpoint]) -> Position:
+        backup = self._backup
+        backup.files = [file for checkpoint in saved for file in checkpoint.files]
+        self._checkpoint_number, self._first_file = len(saved), len(backup.files)
+        self._archive.progress.bytes_done = sum(file.size for file in backup.files)
+        present = {f"{backup.name}/{name}" for name in await self._archive.location.names(backup.name)}
+        for name in backup.file_names:
+            if name not in present:
+                raise sql_error("58P01", f'backup file "{name}" was deleted before the backup was complete')
+        return saved[-1].position
+
+    async def _copy_part(self, first: Position, end: bytes, *, whole: bool) -> None:
+        since = self._backup.since
+        async for page in self._snapshot.history(first.key, end, Period(since, whole, first.first_at)):
+            self._writer.add(first.index, page)
+            if self._writer.pending_bytes >= self._file_bytes:
+                versions = decode_page(page)
+                if versions:
+                    key, at, _ = versions[-1]
+                    rest = (key, at - 1) if at > since else (key + b"\0", TIMESTAMP_MAX)
+                    await self._checkpoint(Position(first.index, *rest))
+
+    async def _checkpoint(self, position: Position) -> None:
+        """End the file and save its place. A checkpoint is rewritten until it has `CHECKPOINT_FILES` files."""
+        await self._writer.end_file()
+        files = self._backup.files[self._first_file :]
+        await self._save(BackupCheckpoint(files, position), self._checkpoint_number)
+        if len(files) >= CHECKPOINT_FILES:
+            self._checkpoint_number, self._first_file = self._checkpoint_number + 1, len(self._backup.files)
+
+    async def _copy_catalog(self, *, is_copied_before: bool) -> list[Index]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
         target = self._backup.target
         indexes: set[Index] = set()
@@ -102,6 +169,8 @@ class BackupJob:
                 ):  # only a cluster's backup restores logins
                     value = encode_descriptor(msgspec.structs.replace(found, verifier=""))
                 kept.append((key, at, value))
-            await self._writer.add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
-        await self._writer.end_file()
+            if not is_copied_before:
+                self._writer.add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
+                if self._writer.pending_bytes >= self._file_bytes:
+                    await self._writer.end_file()
         return sorted(indexes)

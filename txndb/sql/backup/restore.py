@@ -1,13 +1,14 @@
-"""RESTORE is one DDL transaction. Rows are written at once under new ids, which are invisible until it commits.
+"""Restoring: rows are written at once under new ids, and are invisible until one DDL transaction adds the descriptors.
 
 The backups of a chain are written in order, so that a later backup's value of a key becomes the newer version.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix
@@ -25,11 +26,9 @@ from txndb.sql.catalog.store import (
     take_block,
 )
 from txndb.sql.catalog.virtual import VirtualSchemas
-from txndb.sql.ddl.backfill import IndexWriter
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.legacy import resolve_catalog, store_changes
 from txndb.storage.history import Version
-from txndb.txn.recovery import gather
 
 PAGES_SENT: Final = 4
 Writes = list[tuple[bytes, bytes | None]]
@@ -38,18 +37,44 @@ Writes = list[tuple[bytes, bytes | None]]
 class _AsOf:
     """Selects, from a sequence of pages, the version of each key that is visible at a timestamp."""
 
-    def __init__(self, at: int) -> None:
+    def __init__(self, at: int, last_key: bytes = b"") -> None:
         self._at = at
-        self._last = b""
+        self.last_key = last_key
 
     def of(self, versions: Iterable[Version]) -> Iterator[tuple[bytes, bytes | None]]:
         for key, at, value in versions:
-            if at <= self._at and key != self._last:
-                self._last = key
+            if at <= self._at and key != self.last_key:
+                self.last_key = key
                 yield key, value
 
 
-class RestoreJob:
+class RestoreCheckpoint(msgspec.Struct, frozen=True):
+    """The next file to restore. The versions of `last_key` may continue in it, and must then be skipped."""
+
+    backup: int = 0
+    file: int = 0
+    last_key: bytes = b""
+    sha256: str = ""
+    """The checksum of the file before, which tells whether the backup is still the same."""
+
+
+def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[Index, Index]:
+    """Map the indexes of the selected tables to their new ids."""
+    tables = [one for one in selection.made.values() if isinstance(one, TableDesc)]
+    return {old: (ids[old[0]], ids.get(old[1], old[1])) for table in tables for old in table.index_ids}
+
+
+async def assign_ids(
+    selection: Selection, assigned: Mapping[int, int], allocate: Callable[[int], Awaitable[int]]
+) -> dict[int, int]:
+    """Map the backup's ids to new ones for the objects to create. Those that are `assigned` already stay."""
+    used = {i for one in selection.made.values() for i in (one.id, *ids_in(one))}
+    old = sorted(used - selection.standing.keys() - assigned.keys())
+    first = await allocate(len(old)) if old else 0
+    return {**assigned, **{one: first + at for at, one in enumerate(old)}}
+
+
+class Restore:
     """Restores the state at `at`, which the last backup of the chain covers."""
 
     def __init__(self, archive: Archive, chain: list[Manifest], at: int) -> None:
@@ -68,23 +93,11 @@ class RestoreJob:
             Catalog(0, (decode_descriptor(v) for key, v in self._system.items() if is_descriptor_key(key))),
         )
 
-    async def run(self, c: DdlContext, selection: Selection) -> None:
-        """Create the selected objects."""
-        selection.add_named_roles()
+    async def publish(self, c: DdlContext, selection: Selection, new_ids: Mapping[int, int]) -> None:
+        """Create the selected objects, whose rows have been copied."""
         before = c.catalog
         c.apply(selection.changed)
-        made = list(selection.made.values())
-        old = sorted({i for one in made for i in (one.id, *ids_in(one))} - selection.standing.keys())
-        first = await c.new_ids(len(old))
-        ids = selection.standing | {one: first + at for at, one in enumerate(old)}
-        moved = {
-            i: (ids[i[0]], ids.get(i[1], i[1])) for t in made if isinstance(t, TableDesc) for i in t.index_ids
-        }
-        self._archive.progress.parts_total = len(self._chain)
-        if moved:
-            async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
-                await writer.flush()
-                await self._copy(c, moved)
+        made, ids = list(selection.made.values()), {**new_ids, **selection.standing}
         min_rowid = await self._advance_rowid_counter(c)
         for one in made:
             if (counter := self._system.get(sequence_key(one.id))) is not None:
@@ -112,26 +125,44 @@ class RestoreJob:
             wanted = wanted - set(backup.whole)
         return layers[::-1]
 
-    async def _copy(self, c: DdlContext, moved: dict[Index, Index]) -> None:
+    async def copy(
+        self,
+        moved: Mapping[Index, Index],
+        ingest: Callable[[list[Writes]], Awaitable[object]],
+        first: RestoreCheckpoint = RestoreCheckpoint(),
+        save: Callable[[RestoreCheckpoint], Awaitable[None]] | None = None,
+    ) -> None:
+        """Copy the rows from the checkpoint `first` on, and save a checkpoint after each file."""
         layers, progress = self._layers(moved), self._archive.progress
+        before = layers[first.backup][0].files[first.file - 1 : first.file]
+        if first.file and [file.sha256 for file in before] != [first.sha256]:
+            raise sql_error("58030", "the backup was replaced while it was being restored")
         progress.bytes_done = progress.parts_done = 0
+        progress.parts_total = len(layers)
         progress.bytes_total = sum(
             f.size for b, wanted in layers for f in b.files if not wanted.isdisjoint(f.indexes)
         )
-        for backup, wanted in layers:
-            then = _AsOf(self._at)
-            pages: list[Writes] = []
-            async for index, page in self._archive.pages(backup, wanted):
-                cut, prefix = len(index_prefix(*index)), index_prefix(*moved[index])
-                # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
-                pages.append(
-                    [(prefix + key[cut:], v) for key, v in then.of(decode_page(page)) if len(key) > cut]
-                )
-                if len(pages) == PAGES_SENT:
-                    await gather([c.txn.ingest(writes) for writes in pages])
-                    pages = []
-            await gather([c.txn.ingest(writes) for writes in pages])
+        for layer, (backup, wanted) in enumerate(layers):
+            then = _AsOf(self._at, first.last_key if layer == first.backup else b"")
+            for number, file in enumerate(backup.files):
+                if wanted.isdisjoint(file.indexes):
+                    continue
+                if (layer, number) < (first.backup, first.file):
+                    progress.bytes_done += file.size
+                    continue
+                pages = [pair for pair in await self._archive.file_pages(backup, number) if pair[0] in wanted]
+                for at in range(0, len(pages), PAGES_SENT):
+                    group = pages[at : at + PAGES_SENT]
+                    await ingest([_moved_rows(then, page, index, moved[index]) for index, page in group])
+                if save is not None:
+                    await save(RestoreCheckpoint(layer, number + 1, then.last_key, file.sha256))
             progress.parts_done += 1
+
+
+def _moved_rows(then: _AsOf, page: bytes, old: Index, new: Index) -> Writes:
+    cut, prefix = len(index_prefix(*old)), index_prefix(*new)
+    # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
+    return [(prefix + key[cut:], value) for key, value in then.of(decode_page(page)) if len(key) > cut]
 
 
 def _with_min_rowid(one: Descriptor, min_rowid: int) -> Descriptor:

@@ -8,7 +8,7 @@ from typing import Any
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, statement_name
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.commands import backup, cluster, jobs
+from txndb.sql.commands import backup, cluster, jobs, schedules
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy.run import start_copy
@@ -42,7 +42,7 @@ from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
-from txndb.sql.parse.jobtree import ControlJob, ShowJobs
+from txndb.sql.parse.jobtree import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.audit import audit_line
@@ -108,6 +108,8 @@ class UtilityStatements:
                 return backup.columns(node)
             case ShowJobs():
                 return jobs.SHOW_JOBS_COLUMNS
+            case ShowSchedules() | CreateSchedule():
+                return schedules.COLUMNS
             case ast.ShowRanges():
                 return ranges_columns(node)
             case ShowClusterSetting():
@@ -164,6 +166,9 @@ _HANDLERS: dict[type, Handler] = {
     BackupStatement: backup.run,
     ShowJobs: jobs.show_jobs,
     ControlJob: jobs.control_job,
+    CreateSchedule: schedules.create_schedule,
+    ShowSchedules: schedules.show_schedules,
+    ControlSchedule: schedules.control_schedule,
     ConfigureZone: cluster.configure_zone,
     SetClusterSetting: cluster.set_cluster_setting,
     ShowClusterSetting: cluster.show_cluster_setting,

@@ -13,8 +13,8 @@ A job starts in its statement's session, so the session's timeouts, notices and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -24,9 +24,12 @@ from txndb.errors import (
     InternalError,
     LockTimeoutError,
     OutcomeUnknownError,
+    SnapshotTooOldError,
     TxndbError,
 )
-from txndb.sql.backup.archive import LocationUnreachableError
+from txndb.sql.backup.archive import Archive, LocationUnreachableError
+from txndb.sql.backup.encryption import BackupKey, Keyring
+from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     DETAILS_SLOT,
@@ -44,12 +47,45 @@ from txndb.sql.jobs.records import (
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.txn.api import Txn
+from txndb.txn.run import run
 from txndb.versions import Since
 
 RECORDING_S: Final = 2.0
 """How long a statement that fails or is canceled waits until its job's record says so."""
 _POLL_S: Final = 0.25
 _DESCRIPTION_CHARS: Final = 2000
+
+
+class LocationDetails(msgspec.Struct, kw_only=True):
+    """The part of a job's details that backups and restores share."""
+
+    location: str
+    marker: str = ""
+    """A file that is in the location, and in no other directory of the same name."""
+    key: BackupKey | None = None
+
+    async def open_archive(self, services: SqlServices, phase: str) -> Archive:
+        return Archive(
+            await services.admin.open_location(self.location), CopyProgress(phase), Keyring(self.key)
+        )
+
+
+@contextmanager
+def showing_progress(session: Session, claim: Claim, progress: CopyProgress) -> Iterator[None]:
+    """Show the progress of a backup or restore in its session and in its job's record."""
+
+    def report() -> tuple[float | None, str]:
+        done, total = progress.parts_done, progress.parts_total
+        if progress.bytes_total:
+            done, total = progress.bytes_done, progress.bytes_total
+        fraction = min(1.0, done / total) if total else claim.record.fraction or 0.0
+        return fraction, f"{progress.phase}, {progress.bytes_done} bytes done"
+
+    claim.progress, session.context.info.copying = report, progress
+    try:
+        yield
+    finally:
+        session.context.info.copying = None
 
 
 def has_jobs(services: SqlServices) -> bool:
@@ -140,7 +176,7 @@ def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:
     for a store that has never answered."""
     if isinstance(error, LockTimeoutError | LocationUnreachableError):
         return is_adopted
-    return error.retryable or isinstance(error, OutcomeUnknownError)
+    return error.retryable or isinstance(error, OutcomeUnknownError | SnapshotTooOldError)
 
 
 async def _record_end(session: Session, claim: Claim, write: Callable[[], Awaitable[None]]) -> None:
@@ -190,4 +226,28 @@ async def run_or_follow(session: Session, claim: Claim, work: Callable[[], Await
         raise OutcomeUnknownError(f"the record of job {claim.id} is gone")
     if record.error is not None:
         raise record.error.to_error()
+    return False
+
+
+async def submit(
+    session: Session,
+    record: JobRecord,
+    create: Callable[[Txn], Awaitable[None]],
+    work: Callable[[Claim], Awaitable[object]],
+    *,
+    detached: bool,
+) -> bool:
+    """Store a job by the transaction `create`, and see it to its end unless it is detached. Return whether this session
+    has finished it."""
+    services = session.services
+    claim = Claim(services.jobs, record) if detached else services.jobs.claim(record)
+    async with attending(session, claim):
+        try:
+            await run(services.kv, create)
+        except OutcomeUnknownError as error:
+            error.hint = f"If SHOW JOB {record.id} finds the job, it goes on."
+            raise
+        if not detached:
+            return await run_or_follow(session, claim, partial(work, claim))
+    services.jobs.poll_soon()
     return False

@@ -33,8 +33,7 @@ from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
 
 T = TypeVar("T")
-CLAIM_US: Final = 10_000_000
-RENEW_S: Final = 2.0
+RENEWALS_PER_CLAIM: Final = 5
 RETRY_DELAY_MAX_US: Final = 60_000_000
 RUNS_MAX: Final = 100
 """A job fails instead of starting more often, because it may be what stops its nodes."""
@@ -77,7 +76,7 @@ class JobRegistry:
         record.run += 1
         record.node, record.incarnation = self.host.node, self.host.incarnation
         record.modified_us = self.wall_us()
-        record.expires_us = record.modified_us + CLAIM_US
+        record.expires_us = record.modified_us + self.kv.limits.job_claim_us
         return Claim(self, record)
 
     async def adopt(self, job_id: int) -> Claim | None:
@@ -121,7 +120,7 @@ class Claim:
         """Returns the fraction that is done and the running status, which are stored with each renewal."""
         self._is_lost = False
         self._scope: asyncio.Timeout | None = None
-        self._committed_at = Timestamp(0)
+        self._committed_at = self._fenced_at = Timestamp(0)
 
     # --- fencing
 
@@ -132,6 +131,8 @@ class Claim:
 
     async def fence(self, txn: Txn) -> JobRecord:
         """Lock the job's record, so that the transaction commits only while this claim holds."""
+        if self._fenced_at:
+            txn.follow(self._fenced_at)
         return self._must_hold(await read_active(txn, self.id))
 
     async def fenced_timestamp(self) -> Timestamp:
@@ -141,7 +142,8 @@ class Claim:
         if snapshot.fix() < self._committed_at:
             raise RetryError("the node's clock is behind the job's last checkpoint")
         self._must_hold(await read_active(snapshot, self.id))
-        return snapshot.fix()
+        self._fenced_at = snapshot.fix()
+        return self._fenced_at
 
     def check(self) -> None:
         """Raise if the claim is known to be lost. This ends useless work early, and is not needed for safety."""
@@ -154,7 +156,7 @@ class Claim:
         async def write(txn: Txn) -> None:
             record = await self.fence(txn)
             record.modified_us = self._registry.wall_us()
-            record.expires_us = record.modified_us + CLAIM_US
+            record.expires_us = record.modified_us + self._kv.limits.job_claim_us
             record.fraction, record.running_status = self.progress()
             if (pending := change(txn, record)) is not None:
                 await pending
@@ -231,7 +233,7 @@ class Claim:
 
     async def _renew(self) -> None:
         while self._scope is not None:
-            await asyncio.sleep(RENEW_S)
+            await asyncio.sleep(self._kv.limits.job_claim_us / RENEWALS_PER_CLAIM / 1e6)
             with suppress(TxndbError):  # the next renewal tries again
                 try:
                     await self.update(lambda _txn, _record: None)

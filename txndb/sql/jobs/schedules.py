@@ -34,6 +34,7 @@ class Schedule(msgspec.Struct, kw_only=True):
     created_us: int
     command: str
     """The statement that it runs, without its key."""
+    location: str
     details: bytes
     """The details of its jobs, which include the key."""
     recurrence: str

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from txndb.encoding.values import Interval
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.jobs.records import JobRecord, Status, read_job, read_jobs
@@ -72,7 +73,7 @@ def schedule_row(schedule: Schedule, last: JobRecord | None) -> Row:
         *(schedule.id, schedule.label, "PAUSED" if schedule.is_paused else "ACTIVE"),
         None if schedule.is_paused else _time(schedule.next_run_us),
         *(schedule.recurrence, schedule.full_backup),
-        (0, *divmod(schedule.retention_us, _DAY_US)) if schedule.retention_us else None,
+        Interval(0, *divmod(schedule.retention_us, _DAY_US)) if schedule.retention_us else None,
         schedule.last_job_id or None,
         last.status.value if last else None,
         last.error.message if last and last.error else None,

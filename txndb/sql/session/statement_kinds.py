@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
-from txndb.sql.parse.jobtree import ControlJob
+from txndb.sql.parse.jobtree import ControlJob, ControlSchedule, CreateSchedule
 
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and DML. All others are utility statements."""
@@ -34,6 +34,10 @@ def runs_alone(node: ast.Statement) -> str:
             return node.verb
         case ControlJob():
             return f"{node.verb} JOB"
+        case ControlSchedule():
+            return f"{node.verb} SCHEDULE"
+        case CreateSchedule():
+            return "CREATE SCHEDULE"
         case ast.Discard(target="ALL"):
             return "DISCARD ALL"
     return ""

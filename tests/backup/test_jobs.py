@@ -1,0 +1,337 @@
+"""Jobs on three simulated nodes, whose claims last 2 s and whose backups have a file for every page."""
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from txndb.encoding.keys import TABLES, prefix_end
+from txndb.errors import TxndbError
+from txndb.sim.machine.bucket import Bucket
+from txndb.sql.backup.protected_timestamps import read_holds
+from txndb.sql.commands import concurrent_index
+from txndb.sql.jobs import claims, records
+from txndb.versions import Since
+
+KEY = f"encryption_key = '{'ab' * 32}'"
+ROWS = 60
+BACKUP_BYTES = 4000
+VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass"
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr("txndb.storage.history.PAIRS_MAX", 5)
+    monkeypatch.setattr(concurrent_index, "STEP_ROWS", 1)
+    yield
+    dispose_worlds()
+
+
+def filled(*canaries, **options):
+    world = LeaseWorld(*canaries, **options)
+    world.at(
+        1,
+        "CREATE TABLE t (k int PRIMARY KEY, v int, filler text)",
+        f"INSERT INTO t SELECT k, 0, repeat('x', 100) FROM generate_series(1, {ROWS}) k",
+    )
+    return world
+
+
+def with_chain(world):
+    """Back up three versions of every row, of which the last has v = 2, and drop the table."""
+    world.at(1, "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1", "UPDATE t SET v = 2")
+    world.at(1, "BACKUP TABLE t INTO LATEST IN 'b'", "DROP TABLE t")
+    return world
+
+
+def until(world, is_reached):
+    limit_us = world.loop.now_us + 30_000_000
+    while not is_reached():
+        assert world.loop.now_us < limit_us
+        world.loop.run_until_us(world.loop.now_us + 200)
+
+
+def halfway(world, sql, fraction=0.3):
+    """Start a statement at node 2, and return its connection, its task and its job's id once part of it is done."""
+    connection, services = world.connect(2), world.node(2).sql.services
+
+    def done(state):
+        if state.progress:
+            return state.progress.rows_done / ROWS
+        copying = state.copying
+        total = copying and (BACKUP_BYTES if copying.phase == "backup" else copying.bytes_total)
+        return copying.bytes_done / total if total else 0
+
+    def is_halfway():
+        return services.jobs.claims and max(map(done, services.sessions.states())) >= fraction
+
+    task = world.start(connection.execute(sql))
+    until(world, is_halfway)
+    return connection, task, next(iter(services.jobs.claims))
+
+
+def outcome(world, job_id, node=1):
+    """Wait for a job, and return its status and its number of runs."""
+    (row,) = world.at(node, f"SHOW JOB WHEN COMPLETE {job_id}")
+    return row[4], row[13]
+
+
+def code(world, *statements, node=1):
+    with pytest.raises(TxndbError) as caught:
+        world.at(node, *statements)
+    return caught.value.code
+
+
+def values(world):
+    return world.at(1, "SELECT v, count(*) FROM t GROUP BY v")
+
+
+def files(world, address="b"):
+    return world.hosts[0].shared.buckets[address].files
+
+
+def recorded_reads(monkeypatch):
+    reads, read = [], Bucket.read
+    monkeypatch.setattr(Bucket, "read", lambda self, name: reads.append(name) or read(self, name))
+    return reads
+
+
+def stored_rows(world):
+    async def count():
+        return sum([len(page) async for page in world.node(1).snapshot().scan(TABLES, prefix_end(TABLES))])
+
+    return world.run(count())
+
+
+@pytest.mark.parametrize("canaries", [(), ("J6",)], ids=["sound", "J6"])
+def test_a_backup_resumes_on_another_node_after_its_versions_would_have_been_collected(canaries):
+    world = filled(*canaries)
+    _, task, job_id = halfway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+    task.cancel()
+    world.hosts[1].kill()
+    written = [name for name in files(world) if name.endswith(".data")]
+    world.at(1, f"PAUSE JOB {job_id}", "UPDATE t SET v = 1")
+    world.wait(8)
+    world.at(1, f"RESUME JOB {job_id}")
+    assert outcome(world, job_id) == ("failed" if canaries else "succeeded", 2)
+    assert not any(hold.job_id for hold in world.run(read_holds(world.node(1))))
+    if not canaries:
+        resumed = sorted(name for name in files(world) if name.endswith("-2.data"))
+        assert int(resumed[0][-13:-7]) >= len(written) - 1 > 2
+        world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' WITH {KEY}")
+        assert values(world) == [(0, ROWS)]
+
+
+def test_an_increment_resumes_between_the_versions_of_a_row():
+    world = filled()
+    world.at(1, "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1")
+    ((then,),) = world.at(1, "SELECT now()::text")
+    world.at(1, "UPDATE t SET v = 2", "UPDATE t SET v = 3")
+    connection, task, job_id = halfway(world, "BACKUP TABLE t INTO LATEST IN 'b'")
+    task.cancel()
+    connection.close()
+    assert outcome(world, job_id) == ("succeeded", 2)
+    world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' AS OF SYSTEM TIME '{then}'")
+    assert values(world) == [(1, ROWS)]
+
+
+@pytest.mark.parametrize("fraction", [0.1, 0.6, 0.7])
+def test_a_restore_resumes_from_its_checkpoint(fraction, monkeypatch):
+    world, reads = with_chain(filled()), recorded_reads(monkeypatch)
+    _, task, job_id = halfway(world, "RESTORE FROM 'b'", fraction)
+    task.cancel()
+    world.hosts[1].kill()
+    assert code(world, "TABLE t") == "42P01"
+    assert outcome(world, job_id) == ("succeeded", 2)
+    assert values(world) == [(2, ROWS)]
+    full = min(reads).partition("/")[0].removesuffix(".manifest")
+    of_full = [name for name in reads if name.startswith(f"{full}/0")]
+    assert len(of_full) <= len(set(of_full)) + 1
+
+
+def test_an_index_build_is_adopted_when_its_node_dies():
+    world = filled()
+    _, task, job_id = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v, k)")
+    task.cancel()
+    world.hosts[1].kill()
+    assert world.at(1, "UPDATE t SET v = 7 WHERE k % 2 = 0", VALID) == [(False,)]
+    assert outcome(world, job_id) == ("succeeded", 2)
+    assert world.at(1, VALID) == [(True,)]
+    assert "using i" in str(world.at(1, "EXPLAIN SELECT k FROM t WHERE v = 7"))
+    assert len(world.at(1, "SELECT k FROM t WHERE v = 7")) == ROWS // 2
+
+
+@pytest.mark.parametrize("canaries", [(), ("J4",)], ids=["sound", "J4"])
+def test_a_slow_restore_overwrites_nothing_when_it_wakes(canaries, monkeypatch):
+    world, reads = with_chain(filled(*canaries)), recorded_reads(monkeypatch)
+    _, task, job_id = halfway(world, "RESTORE FROM 'b'", 0.05)
+    until(world, lambda: reads[-1].endswith("000005.data"))
+    world.loop.run_until_us(
+        world.loop.now_us + 15_000
+    )  # it has read the file, and is about to write its rows
+    world.pause(2)
+    assert outcome(world, job_id) == ("succeeded", 2)
+    world.resume(2)
+    assert len(world.finish(task).rows) == 2
+    assert (values(world) == [(2, ROWS)]) == (not canaries)
+
+
+@pytest.mark.parametrize("canaries", [(), ("J3",)], ids=["sound", "J3"])
+def test_a_slow_backup_overwrites_no_file_when_it_wakes(canaries, monkeypatch):
+    world, writes, write = filled(*canaries), [], Bucket.write
+    monkeypatch.setattr(
+        Bucket, "write", lambda self, name, data: writes.append(name) or write(self, name, data)
+    )
+    _, task, job_id = halfway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+    until(world, lambda: writes[-1] not in files(world))
+    world.pause(2)
+    assert outcome(world, job_id) == ("succeeded", 2)
+    world.resume(2)
+    taken, verify = world.finish(task).rows, f"SHOW BACKUPS IN 'b' WITH check_files, {KEY}"
+    assert code(world, verify) == "58030" if canaries else world.at(1, verify) == taken
+
+
+@pytest.mark.parametrize("canaries", [(), ("J1",)], ids=["sound", "J1"])
+def test_a_slow_restore_does_not_finish_a_canceled_job(canaries):
+    world = with_chain(filled(*canaries))
+    _, task, job_id = halfway(world, "RESTORE FROM 'b'")
+    world.pause(2)
+    world.at(1, f"CANCEL JOB {job_id}")
+    world.wait(3)
+    world.resume(2)
+    if canaries:
+        world.finish(task)
+        assert outcome(world, job_id) == ("succeeded", 1)
+        return
+    with pytest.raises(TxndbError, match="job canceled by user"):
+        world.finish(task)
+    assert (outcome(world, job_id), code(world, "TABLE t")) == (("canceled", 1), "42P01")
+    world.wait(3)
+    assert stored_rows(world) == 0
+
+
+@pytest.mark.parametrize("sql", ["BACKUP INTO 'c'", "RESTORE FROM 'b'"])
+def test_a_statement_timeout_cancels_the_job(sql):
+    world = with_chain(filled()) if sql.startswith("RESTORE") else filled()
+    assert code(world, "SET statement_timeout = 200", sql) == "57014"
+    world.wait(4)
+    job = world.at(3, "SHOW JOBS")[0]
+    assert (job[4], job[10], job[13]) == ("canceled", "canceling statement due to statement timeout", 1)
+    assert stored_rows(world) == 0 if sql.startswith("RESTORE") else values(world) == [(0, ROWS)]
+
+
+def test_a_statement_waits_for_its_paused_job_until_it_is_canceled():
+    world = filled()
+    connection, task, job_id = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
+    world.at(1, f"PAUSE JOB {job_id}")
+    world.wait(5)
+    assert not task.done() and world.at(1, f"SHOW JOB {job_id}")[0][4] == "paused"
+    world.at(2, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'CREATE INDEX%'")
+    with pytest.raises(TxndbError, match="user request"):
+        world.finish(task)
+    assert (outcome(world, job_id), world.execute(connection, VALID)) == (("canceled", 1), [(False,)])
+
+
+def test_a_terminated_session_leaves_its_job_and_a_cancel_request_ends_it():
+    world = filled()
+    for signal, expected in (("terminate", ("succeeded", 2)), ("cancel", ("canceled", 1))):
+        _, task, job_id = halfway(world, f"BACKUP TABLE t INTO '{signal}'")
+        world.at(1, f"SELECT pg_{signal}_backend(pid) FROM pg_stat_progress_basebackup")
+        with pytest.raises(TxndbError):
+            world.finish(task)
+        assert outcome(world, job_id) == expected
+    assert code(world, "SHOW BACKUPS IN 'cancel'") == "58P01"
+
+
+def test_cancel_job_does_not_wait_for_the_last_step_of_an_index_build():
+    world = filled()
+    _, task, job_id = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v)", 0.1)
+    old = world.connect(3)
+    world.execute(old, "BEGIN", "SELECT v FROM t WHERE k = 1")
+    world.wait(6)
+    assert world.at(1, "SELECT phase FROM pg_stat_progress_create_index") == [("waiting for old snapshots",)]
+    world.run(world.connect_later(1, f"CANCEL JOB {job_id}"), bound_s=1)
+    with pytest.raises(TxndbError, match="job canceled by user"):
+        world.finish(task, bound_s=2)
+    assert world.execute(old, "COMMIT", VALID) == [(False,)]
+
+
+def test_only_a_node_that_sees_the_directory_adopts_the_job():
+    world = filled()
+    _, task, job_id = halfway(world, "BACKUP TABLE t INTO '/local/b'")
+    task.cancel()
+    world.hosts[1].kill()
+    world.wait(8)
+    assert world.at(1, f"SHOW JOB {job_id}")[0][4:6] == ("running", "waiting for a node to adopt it")
+    assert not files(world, "n1:/local/b") and not files(world, "n3:/local/b")
+    world.restart(2)
+    assert outcome(world, job_id) == ("succeeded", 2)
+    assert len(world.at(2, "SHOW BACKUPS IN '/local/b' WITH check_files")) == 1
+
+
+def test_a_backup_whose_files_were_deleted_meanwhile_fails():
+    world = filled()
+    _, task, job_id = halfway(world, "BACKUP TABLE t INTO 'b'")
+    world.at(1, f"PAUSE JOB {job_id}")
+    del files(world)[min(files(world))]
+    world.at(1, f"RESUME JOB {job_id}")
+    with pytest.raises(TxndbError, match="was deleted before the backup was complete"):
+        world.finish(task)
+
+
+def test_a_name_that_is_taken_during_a_detached_restore_fails_it():
+    world = with_chain(filled())
+    ((job_id,),) = world.at(2, "RESTORE FROM 'b' WITH detached")
+    world.at(1, "CREATE TABLE t (mine int)")
+    assert outcome(world, job_id) == ("failed", 1)
+    assert world.at(1, f"SHOW JOB {job_id}")[0][10:12] == ('relation "t" already exists', "42P07")
+    world.wait(3)
+    assert stored_rows(world) == 0
+
+
+def test_a_job_that_is_interrupted_too_often_fails(monkeypatch):
+    monkeypatch.setattr(claims, "RUNS_MAX", 1)
+    world = filled()
+    connection, task, job_id = halfway(world, "BACKUP INTO 'b'")
+    task.cancel()
+    connection.close()
+    assert outcome(world, job_id) == ("failed", 1)
+
+
+def test_roles_see_and_control_only_their_own_jobs():
+    world = filled()
+    world.at(
+        1, "CREATE ROLE ann", "CREATE ROLE bob", "ALTER TABLE t OWNER TO ann", f"BACKUP INTO 'b' WITH {KEY}"
+    )
+    world.at(1, "SET ROLE ann", "CREATE INDEX CONCURRENTLY i ON t (v)")
+    index, backup = world.at(1, "TABLE txndb_internal.jobs")
+    assert backup[1:4] == ("BACKUP", "BACKUP INTO 'b' WITH encryption_key = 'redacted'", "root")
+    assert world.at(1, "SET ROLE ann", "SHOW JOBS") == [index]
+    assert world.at(1, "SET ROLE bob", "SHOW JOBS") == []
+    for sql in (f"SHOW JOB {index[0]}", f"CANCEL JOB {index[0]}", f"PAUSE JOB {backup[0]}", "SHOW SCHEDULES"):
+        assert code(world, "SET ROLE bob", sql) == "42501"
+    assert code(world, "SET ROLE ann", f"CANCEL JOB {index[0]}") == "55000"
+    assert code(world, "BEGIN", f"CANCEL JOB {index[0]}") == "25001"
+    assert code(world, "CANCEL JOB 99") == code(world, "SHOW JOB -1") == "42704"
+
+
+def test_finished_jobs_are_deleted_after_their_time(monkeypatch):
+    monkeypatch.setattr(records, "FINISHED_KEPT_US", 2_000_000)
+    world = filled()
+    world.at(1, "BACKUP TABLE t INTO 'b'")
+    world.wait(2)
+    assert world.at(1, "SHOW JOBS") == []
+    assert len(world.at(1, "BACKUP TABLE t INTO 'b'", "SHOW JOBS")) == 1
+    world.wait(0.1)
+    assert code(world, "SHOW JOB 1") == "42704"
+
+
+def test_before_the_cluster_version_of_jobs_statements_run_without_them():
+    world = with_chain(filled(binary_version=Since.JOBS - 1))
+    world.at(2, "RESTORE FROM 'b'", "CREATE INDEX CONCURRENTLY i ON t (v)")
+    assert (values(world), world.at(1, VALID), world.at(1, "SHOW JOBS")) == ([(2, ROWS)], [(True,)], [])
+    assert all(b'"format":1' in data for name, data in files(world).items() if name.endswith(".manifest"))
+    for sql in (
+        "BACKUP INTO 'c' WITH detached",
+        f"BACKUP INTO 'c' WITH {KEY}",
+        "CREATE SCHEDULE s FOR BACKUP INTO 'c' RECURRING '@daily'",
+    ):
+        assert code(world, sql) == "0A000"

@@ -1,0 +1,160 @@
+"""Backup schedules and their retention."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.backup.test_backups import code, one, rows  # noqa: F401
+from tests.backup.test_jobs import KEY, files, until
+from tests.cluster.leaseworld import dispose_worlds, leased
+from txndb.sql.backup.archive import BackupTarget, Manifest
+from txndb.sql.backup.retention import expired_backups
+from txndb.sql.jobs import schedules
+
+JOBS = "SELECT status, description LIKE '%LATEST%' FROM txndb_internal.jobs WHERE schedule_id > 0 ORDER BY job_id"
+
+
+@pytest.fixture
+def world(monkeypatch):
+    """A cluster in which a cron expression is a period in seconds."""
+    monkeypatch.setattr(
+        schedules, "next_time", lambda text, us: (us // (int(text) * 10**6) + 1) * int(text) * 10**6
+    )
+    yield leased()
+    dispose_worlds()
+
+
+def after_jobs(world, count):
+    while len([row for row in world.at(1, JOBS) if row[0] != "running"]) < count:
+        world.wait(0.2)
+    return world.at(1, JOBS)[:count]
+
+
+def test_a_schedule_runs_once_a_period_and_deletes_only_its_own_expired_chains(world):
+    ((manual, *_),) = world.at(1, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+    files(world)["notes.txt"] = b"mine"
+    world.at(
+        2,
+        f"CREATE SCHEDULE s FOR BACKUP TABLE t INTO 'b' WITH {KEY} RECURRING '2' FULL BACKUP '6' "
+        "WITH SCHEDULE OPTIONS retention = '3 seconds'",
+    )
+    world.hosts[1].kill()
+    jobs = after_jobs(world, 9)
+    world.at(1, "PAUSE SCHEDULE s")
+    assert {status for status, _ in jobs} == {"succeeded"}
+    assert not jobs[0][1] and [is_increment for _, is_increment in jobs[3:]].count(False) == 2
+    periods = "SELECT floor(extract(epoch FROM created) / 2) FROM txndb_internal.jobs WHERE schedule_id > 0"
+    assert len(set(world.at(1, periods))) == len(world.at(1, periods))
+    world.wait(5)
+    assert len(world.at(1, JOBS)) == 9
+    first, *kept = world.at(1, f"SHOW BACKUPS IN 'b' WITH check_files, {KEY}")
+    assert first[0] == manual and kept[0][1] == "full" and len(kept) < 7
+    assert kept[-1][4] - kept[0][4] >= 3_000_000
+    assert {name[:32] for name in files(world) if name[0].isdigit()} == {row[0] for row in (first, *kept)}
+    assert files(world)["notes.txt"] == b"mine"
+    assert world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' WITH {KEY}", "TABLE t") == [(1, 10)]
+
+
+def test_nothing_is_deleted_while_the_newest_chain_is_damaged(world):
+    world.at(
+        1,
+        "CREATE SCHEDULE s FOR BACKUP TABLE t INTO 'b' RECURRING '2' FULL BACKUP '4' "
+        "WITH SCHEDULE OPTIONS retention = '3 seconds', first_run = 'now'",
+    )
+    damaged = {}
+
+    def has_failed():
+        manifests = sorted(name for name in files(world) if name.endswith(".manifest"))
+        for name in manifests[1:]:
+            damaged[name] = files(world)[name.replace(".manifest", "/000000.data")] = b"rot"
+        return any("has failed" in line for line in lines)
+
+    lines = []
+    for number in (1, 2, 3):
+        world.node(number).sql.services.statements.log = lines.append
+    until(world, has_failed)
+    (row,) = world.at(1, "SHOW SCHEDULES")
+    assert row[8] == "failed" and "old backups are kept" in row[9]
+    count = len(world.at(1, JOBS))
+    assert len(world.at(1, "SHOW BACKUPS IN 'b'")) == count
+    assert after_jobs(world, count + 1)[-1] == ("succeeded", False)
+
+
+def test_the_files_of_a_canceled_run_are_deleted_with_their_time(world):
+    world.at(
+        1,
+        "CREATE SCHEDULE s FOR BACKUP INTO 'b' RECURRING '2' FULL BACKUP ALWAYS "
+        "WITH SCHEDULE OPTIONS retention = '1 millisecond', first_run = 'now'",
+    )
+    until(world, lambda: any(name.endswith("/started") for name in files(world)))
+    world.at(1, "CANCEL JOB 2")
+    assert after_jobs(world, 3) == [("canceled", False), ("succeeded", False), ("succeeded", False)]
+    assert len({name[:32] for name in files(world) if name[0].isdigit()}) == 2
+
+
+@pytest.mark.parametrize(
+    ("layout", "cutoff", "expired"),
+    [
+        ("F I I F I", 2, ""),
+        ("F F F", 1, "0"),
+        ("F I I F I", 3, "210"),
+        ("F I I F I", 99, "210"),
+        ("F I I", 99, ""),
+        ("F", 99, ""),
+        ("F I i F", 99, ""),
+        ("F i I F", 99, "2"),
+        ("f F F", 99, "1"),
+        ("F F ? F", 99, "0"),
+    ],
+)
+def test_what_retention_deletes(layout, cutoff, expired):
+    """F is a full backup and I an increment. One in lower case is not the schedule's, and ? is unreadable."""
+    kinds = layout.split()
+    backups = [
+        Manifest(
+            cluster_version=9,
+            cluster="c",
+            name=str(at),
+            base=str(at - 1) * (kind in "Ii"),
+            target=BackupTarget(),
+            since=at - (kind in "Ii"),
+            at=at,
+            schedule=7 * kind.isupper(),
+        )
+        for at, kind in enumerate(kinds)
+        if kind != "?"
+    ]
+    unreadable = [str(at) for at, kind in enumerate(kinds) if kind == "?"]
+    assert "".join(gone.name for gone in expired_backups(backups, unreadable, backups[-1], cutoff)) == expired
+
+
+def test_the_statements(one, tmp_path):  # noqa: F811
+    create = f"CREATE SCHEDULE 'every night' FOR BACKUP INTO '{tmp_path}/a' WITH {KEY} RECURRING '30 2 * * *'"
+    (row,) = rows(one, f"{create} WITH SCHEDULE OPTIONS retention = '1 month 2 days'")
+    assert row[1:3] + row[4:7] == ("every night", "ACTIVE", "30 2 * * *", "@weekly", timedelta(days=33))
+    assert (row[3].astimezone(UTC).strftime("%H:%M") in ("02:30", "00:00")) and row[3] > datetime.now(UTC)
+    assert rows(one, "TABLE txndb_internal.schedules") == [row] and "abab" not in str(row)
+    assert rows(one, create.replace("SCHEDULE", "SCHEDULE IF NOT EXISTS")) == []
+    other = f"CREATE SCHEDULE s FOR BACKUP INTO '{tmp_path}/b' RECURRING"
+    for sql, expected in {
+        create: "42710",
+        create.replace("every", "each"): "55000",
+        f"{other} '61 * * * *'": "22023",
+        f"{other} '* * * * * *'": "22023",
+        f"{other} '0 0 31 2 *'": "22023",
+        f"{other} '@daily' FULL BACKUP ''": "22023",
+        f"{other} '@daily' WITH SCHEDULE OPTIONS retention = '-1 day'": "22023",
+        f"{other} '@daily' WITH SCHEDULE OPTIONS retention = 'long'": "22007",
+        f"{other} '@daily' WITH SCHEDULE OPTIONS colour = 'red'": "42601",
+        f"{other} '@daily'".replace("RECURRING", "WITH detached RECURRING"): "42601",
+        f"{other} '@daily'".replace("BACKUP", "BACKUP TABLE nothing"): "42P01",
+        "DROP SCHEDULE s": "42704",
+        "CANCEL SCHEDULE 1": "42601",
+    }.items():
+        assert code(one, sql) == expected, sql
+    for sql, status in (("PAUSE SCHEDULE 'every night'", "PAUSED"), (f"RESUME SCHEDULE {row[0]}", "ACTIVE")):
+        one.execute(sql)
+        assert rows(one, "SHOW SCHEDULES")[0][2] == status
+    for _ in range(2):
+        one.execute(f"DROP SCHEDULE IF EXISTS {row[0]}")
+    assert rows(one, "SHOW SCHEDULES") == []

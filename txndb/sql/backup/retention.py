@@ -1,0 +1,62 @@
+"""Deletion of a schedule's old backups (rule J8)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from txndb.sql.backup.archive import DONE, MANIFEST, STARTED, Archive, BadFileError, Manifest, name_prefix
+
+_OWN_FILE: Final = re.compile(r"\d{6,}(-\d+)?\.data|\w+\.partial")
+
+
+def expired_backups(
+    backups: Sequence[Manifest], unreadable: Sequence[str], newest: Manifest, cutoff: int
+) -> list[Manifest]:
+    """Choose the backups of the schedule of `newest` that are older than its last one before `cutoff`, and that no
+    other backup needs.
+
+    A backup whose manifest is unreadable may be repaired, so the one before it, which is its likely base, stays."""
+    by_name = {one.name: one for one in backups}
+    own = {
+        one.name: one.at
+        for one in backups
+        if (one.cluster, one.schedule) == (newest.cluster, newest.schedule)
+    }
+    oldest_kept = max((at for at in own.values() if at <= min(cutoff, newest.at)), default=0)
+    needed = [name for name in by_name if own.get(name, oldest_kept) >= oldest_kept]
+    needed += [max((name for name in by_name if name < bad), default="") for bad in unreadable]
+    while needed:
+        if (kept := by_name.pop(needed.pop(), None)) is not None:
+            needed.append(kept.base)
+    return sorted(by_name.values(), key=lambda one: one.name, reverse=True)
+
+
+async def delete_expired(
+    archive: Archive, newest: Manifest, cutoff: int, fence: Callable[[], Awaitable[object]]
+) -> None:
+    """Delete the expired backups and the files of the schedule's failed ones, but only after reading the whole chain
+    of `newest` back. `fence` raises once the job must stop."""
+    backups = [one async for one in archive.intact(await archive.names())]
+    expired = expired_backups(backups, list(archive.faults), newest, cutoff)
+    if expired:
+        await archive.verify_files(await archive.chain(newest))
+    for (
+        backup
+    ) in expired:  # increments go before their bases, and a manifest last, so a later run finds the rest
+        await fence()
+        await _delete_files(archive, backup.name)
+        await archive.location.delete(backup.name + MANIFEST)
+    for name in archive.unfinished:
+        with suppress(BadFileError):
+            if name < name_prefix(cutoff) and await archive.read(name + STARTED) == newest.started_text:
+                await fence()
+                await _delete_files(archive, name)
+
+
+async def _delete_files(archive: Archive, name: str) -> None:
+    files = [f"{name}/{file}" for file in await archive.location.names(name) if _OWN_FILE.fullmatch(file)]
+    for file in (*files, name + DONE, name + STARTED):
+        await archive.location.delete(file)

@@ -1,0 +1,275 @@
+"""The job of BACKUP: it chooses a time and a base, copies the data, and writes the manifest.
+
+A backup runs without a job before cluster version 9, and when the disk is too full for a job's record.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, sql_error
+from txndb.ids import Timestamp, make_timestamp, physical_us
+from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Index, Manifest, name_prefix
+from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, is_copied
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps, job_hold_key
+from txndb.sql.backup.retention import delete_expired
+from txndb.sql.backup.targets import TargetNames
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
+from txndb.sql.catalog.store import load_catalog
+from txndb.sql.commands.job_runner import (
+    LocationDetails,
+    has_jobs,
+    new_record,
+    owner_of,
+    showing_progress,
+    store_job,
+    submit,
+)
+from txndb.sql.jobs.claims import Claim
+from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, state_key
+from txndb.sql.jobs.schedules import read_schedule
+from txndb.sql.session.block import reading
+from txndb.sql.session.services import SqlServices
+from txndb.sql.session.session import Session
+from txndb.txn.api import Txn
+
+_TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
+
+
+class BackupPlan(msgspec.Struct):
+    """What a backup copies. It is fixed once, so that all runs of the job copy the same."""
+
+    manifest: Manifest
+    known: list[Index]
+    """The indexes that the base has."""
+    spared: tuple[int, ...]
+    """The tables that are not copied, and so need no protection from garbage collection."""
+
+    def protect(self, txn: Txn, job_id: int) -> None:
+        hold = ProtectedTimestamp(Timestamp(self.manifest.since), self.spared, job_id)
+        txn.put(job_hold_key(job_id), msgspec.msgpack.encode(hold))
+
+
+class BackupDetails(LocationDetails, kw_only=True):
+    """What a backup job is to do. The job of a schedule makes its plan when it first runs."""
+
+    target: TargetNames
+    is_incremental: bool
+    no_hold: bool
+    allow_other_cluster: bool
+    plan: BackupPlan | None = None
+
+
+async def latest_backup(services: SqlServices, archive: Archive, details: BackupDetails) -> Manifest | None:
+    """Return the latest backup that is intact, after checking that this cluster may write the next one."""
+    names = await (archive.require_names() if details.is_incremental else archive.names())
+    cluster, address = services.admin.cluster_name, archive.location.address
+    async for last in archive.intact(names[::-1]):
+        if last.cluster != cluster and (details.is_incremental or not details.allow_other_cluster):
+            raise sql_error(
+                "55000",
+                f"the latest backup in {address} is of cluster {last.cluster}, and this is cluster {cluster}",
+                hint="A new backup would be restored in its place. Choose another location, or take a full backup "
+                "WITH allow_other_cluster (txndb backup create --allow-other-cluster).",
+            )
+        if not details.is_incremental or await archive.is_restorable(last):
+            return last
+    if details.is_incremental:
+        raise sql_error("58030", f"no backup in {address} is intact", hint=_TAKE_FULL)
+    return None
+
+
+def check_same_target(archive: Archive, last: Manifest | None, target: TargetNames) -> None:
+    if last is not None and last.target.text != target.text:
+        message = f"{archive.location.address} has backups of {last.target.text}, not of {target.text}"
+        raise sql_error("55000", message, hint="Give each target a location of its own.")
+
+
+async def _make_plan(
+    services: SqlServices, archive: Archive, details: BackupDetails, last: Manifest | None
+) -> BackupPlan:
+    kv, base = services.kv, last if details.is_incremental else None
+    with reading(services, None) as block:
+        known = (await block.current_catalog()).descriptors.values()
+    with suppress(DiskFullError):  # the restored sequences then have a gap
+        await services.sequences.return_blocks([one for one in known if isinstance(one, SequenceDesc)])
+    now = kv.snapshot()
+    catalog = await load_catalog(now, 0)
+    # A whole microsecond, so that the time which is shown names exactly this state.
+    at = make_timestamp(physical_us(Timestamp(max(now.timestamp or 0, base.at if base else 0))) + 1)
+    backup = Manifest(
+        cluster_version=kv.version_in_use,
+        cluster=services.admin.cluster_name,
+        name=f"{name_prefix(at)}-{services.random_bytes(4).hex()}",
+        base=base.name if base else "",
+        target=details.target.resolve(catalog, base.target if base else None),
+        since=base.at if base else at,
+        at=at,
+        encryption=details.key.derivation if details.key else None,
+    )
+    check_same_target(archive, last, details.target)
+    tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
+    spared = tuple(table.id for table in tables if not is_copied(backup.target, table))
+    return BackupPlan(backup, [*base.whole, *base.continued] if base else [], spared)
+
+
+async def start_backup(
+    session: Session, archive: Archive, details: BackupDetails, description: str, *, detached: bool
+) -> list[Manifest] | int:
+    """Take a backup and return its manifest. If it is detached, return its job's id at once."""
+    services = session.services
+    plan = details.plan = await _make_plan(
+        services, archive, details, await latest_backup(services, archive, details)
+    )
+    backup, is_stored = plan.manifest, False
+
+    async def create(txn: Txn) -> None:
+        nonlocal is_stored
+        store_job(txn, record, details)
+        plan.protect(txn, record.id)
+        await txn.commit()
+        is_stored = True
+
+    async def work(claim: Claim) -> None:
+        with showing_progress(session, claim, archive.progress):
+            await _BackupRun(session, archive, details, claim).run()
+
+    if has_jobs(services):
+        try:
+            record = await new_record(services, JobType.BACKUP, description, owner_of(session))
+            details.marker = backup.name + STARTED
+            await archive.location.write(details.marker, backup.started_text)
+            if await submit(session, record, create, work, detached=detached):
+                return [backup]
+            return record.id if detached else [await archive.manifest(backup.name)]
+        except DiskFullError:
+            if detached or is_stored:
+                raise
+    await _BackupRun(session, archive, details, None).run()
+    return [backup]
+
+
+async def resume_backup(session: Session, claim: Claim, details: BackupDetails) -> None:
+    services = session.services
+    archive = await details.open_archive(services, "backup")
+    with showing_progress(session, claim, archive.progress):
+        await archive.location.read(details.marker)
+        if details.plan is None:
+            await _plan_scheduled(services, archive, details, claim)
+        backup = await _BackupRun(session, archive, details, claim).run()
+        if backup.schedule:
+            await _apply_retention(services, archive, backup, claim)
+
+
+async def _plan_scheduled(
+    services: SqlServices, archive: Archive, details: BackupDetails, claim: Claim
+) -> None:
+    """Plan the backup of a schedule. It is a full one if that is due, or if there is no base to build on."""
+    schedule, now_us = (
+        await read_schedule(services.kv.snapshot(), claim.record.schedule_id),
+        services.wall_us(),
+    )
+    may_be_incremental, details.is_incremental = details.is_incremental, False
+    last = await latest_backup(services, archive, details)
+    if may_be_incremental and schedule and last and await archive.is_restorable(last):
+        full_us, last_us = (physical_us(Timestamp(one.at)) for one in ((await archive.chain(last))[0], last))
+        limits = services.kv.limits
+        is_held = last_us > now_us - max(limits.backup_hold_us, limits.versions_us)
+        details.is_incremental = is_held and not schedule.needs_full(full_us, now_us)
+    plan = details.plan = await _make_plan(services, archive, details, last)
+    plan.manifest.schedule = claim.record.schedule_id
+
+    def store(txn: Txn, record: JobRecord) -> None:
+        txn.put(state_key(claim.id, DETAILS_SLOT), msgspec.msgpack.encode(details))
+        plan.protect(txn, claim.id)
+        if details.is_incremental:
+            record.description = record.description.replace(" INTO '", " INTO LATEST IN '", 1)
+
+    await archive.location.write(plan.manifest.name + STARTED, plan.manifest.started_text)
+    await claim.update(store)
+
+
+async def _apply_retention(services: SqlServices, archive: Archive, backup: Manifest, claim: Claim) -> None:
+    schedule = await read_schedule(services.kv.snapshot(), backup.schedule)
+    if schedule is not None and schedule.retention_us:
+        cutoff = make_timestamp(max(0, physical_us(Timestamp(backup.at)) - schedule.retention_us))
+        archive.progress.phase = "verify"
+        try:
+            await delete_expired(archive, backup, cutoff, claim.fenced_timestamp)
+        except SqlError as error:
+            error.message = f'backup "{backup.name}" is written, but old backups are kept: {error.message}'
+            raise
+
+
+class _BackupRun:
+    """One run of a backup, from its last checkpoint to its manifest."""
+
+    def __init__(
+        self, session: Session, archive: Archive, details: BackupDetails, claim: Claim | None
+    ) -> None:
+        assert details.plan is not None
+        self._session = session
+        self._archive = archive
+        self._plan = details.plan
+        self._no_hold = details.no_hold
+        self._claim = claim
+        self._saves_checkpoints = True
+        self._holds = ProtectedTimestamps(session.services.kv, archive.location.address)
+
+    async def run(self) -> Manifest:
+        services, backup, claim = self._session.services, self._plan.manifest, self._claim
+        at = Timestamp(backup.at)
+        hold = ProtectedTimestamp(at, self._plan.spared)
+        writer = BackupWriter(self._archive, backup, claim.run if claim else 1, services.random_bytes)
+        copy = BackupCopy(services.kv, self._archive, backup, writer, self._save)
+        if claim is None:
+            await self._unless_disk_full(self._holds.add(hold))
+        try:
+            saved = await claim.read_checkpoints(BackupCheckpoint) if claim else []
+            await self._copy(copy, saved)
+            if claim is not None and not self._no_hold:  # the job's own protected timestamp ends with it
+                await self._unless_disk_full(self._holds.add(hold))
+            await writer.write_manifest()
+        except (TxndbError, asyncio.CancelledError):
+            if claim is None:
+                services.host.spawn(self._release(at, at), "hold of a failed backup")
+            raise
+        if not backup.schedule:
+            self._session.guard.defer_interrupts()
+        expired = make_timestamp(max(0, physical_us(at) - services.kv.limits.backup_hold_us))
+        await self._release(0, at if self._no_hold else at - 1, expired)
+        return backup
+
+    async def _copy(self, copy: BackupCopy, saved: list[BackupCheckpoint]) -> None:
+        try:
+            await copy.run(set(self._plan.known), self._session.services.admin.ranges, saved)
+        except SnapshotTooOldError as error:
+            if not self._plan.manifest.base:
+                raise sql_error(error.code, error.message) from None
+            message = "versions since the latest backup were collected: an increment would miss deletions"
+            raise sql_error(error.code, message, hint=_TAKE_FULL) from None
+
+    async def _save(self, checkpoint: BackupCheckpoint, number: int) -> None:
+        if self._claim is not None and self._saves_checkpoints:
+            try:
+                await self._claim.save_checkpoint(checkpoint, number)
+            except DiskFullError:  # the saved ones stay valid, and a full disk must not prevent a backup
+                self._saves_checkpoints = False
+
+    async def _unless_disk_full(self, write: Awaitable[None]) -> None:
+        try:
+            await write
+        except TxndbError as error:
+            if error.code != "53100":
+                raise
+            message = "the disk is full: old versions are not held for the next increment"
+            self._session.notice("WARNING", error.code, message)
+
+    async def _release(self, first: int, last: int, expired: int = 0) -> None:
+        with suppress(TxndbError):  # they also expire on their own
+            await self._holds.release(first, last, expired=expired)

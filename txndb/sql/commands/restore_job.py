@@ -1,0 +1,259 @@
+"""The job of RESTORE: it reserves ids, copies the rows under them, and then creates the objects in one transaction.
+
+The objects are selected twice: at the start, to fail early, and in the last transaction, because the cluster's catalog
+may have changed meanwhile. Before cluster version 9 there is no job, and the whole restore is one transaction.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.backup.archive import Archive, BackupTarget, Index, Manifest, name_prefix
+from txndb.sql.backup.backup import is_copied
+from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
+from txndb.sql.backup.selection import Selection
+from txndb.sql.backup.targets import TargetNames
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
+from txndb.sql.catalog.inheritance import hierarchy_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.commands.job_runner import (
+    LocationDetails,
+    has_jobs,
+    new_record,
+    owner_of,
+    showing_progress,
+    store_job,
+    submit,
+)
+from txndb.sql.ddl.backfill import IndexWriter
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.recursion.clones import follow_parents
+from txndb.sql.jobs.claims import Claim
+from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
+from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.session import Session
+from txndb.sql.types.representations import NAME_BYTES_MAX
+from txndb.txn.api import Txn
+from txndb.txn.recovery import gather
+from txndb.txn.run import run
+
+
+class RestoreDetails(LocationDetails, kw_only=True):
+    """What a restore job is to do."""
+
+    backup: str
+    """The name of the last backup of the chain."""
+    at: int
+    target: TargetNames
+    new_db_name: str
+    into_db: str
+    skip_missing_foreign_keys: bool
+    ids: dict[int, int] = {}
+    """The new id of each object in the backup that is to be created."""
+    indexes: list[tuple[Index, Index]] = []
+    """The old and new ids of the indexes to copy."""
+
+
+async def find_covering_backup(archive: Archive, at: int | None) -> Manifest:
+    names = await archive.require_names()
+    if at is None:
+        return await archive.manifest(names[-1])  # do not fall back to an earlier backup, which lacks commits
+    async for found in archive.intact([name for name in names if name >= name_prefix(at)]):
+        if found.since <= at:
+            return found
+    for error in archive.faults.values():
+        raise error
+    hint = "SHOW BACKUPS lists the times that are covered. A full backup covers its own time only."
+    raise sql_error("22023", "no backup covers that time", hint=hint)
+
+
+async def start_restore(
+    session: Session,
+    archive: Archive,
+    last: Manifest,
+    details: RestoreDetails,
+    description: str,
+    *,
+    detached: bool,
+) -> list[Manifest] | int:
+    """Run a restore and return the backups that it has read. If it is detached, return its job's id at once."""
+    services, chain = session.services, await archive.chain(last)
+    restoring = await _open(session, archive, chain, details)
+    if not has_jobs(services):
+        await session.transactions.autocommit(restoring.run_in_one_transaction)
+        return chain
+    with reading(services, None) as block:
+        catalog = (await block.tracking_catalog()).tracking(None)
+    selection = restoring.select(catalog)
+    details.ids = await assign_ids(selection, {}, partial(services.ids.allocate, catalog))
+    details.indexes = list(moved_indexes(selection, details.ids).items())
+    record = await new_record(services, JobType.RESTORE, description, owner_of(session))
+
+    async def create(txn: Txn) -> None:
+        store_job(txn, record, details)
+        txn.put(
+            state_key(record.id, GARBAGE_SLOT), msgspec.msgpack.encode([new for _, new in details.indexes])
+        )
+        await txn.commit()
+
+    await submit(session, record, create, partial(restoring.run_as_job, archive), detached=detached)
+    return record.id if detached else chain
+
+
+async def resume_restore(session: Session, claim: Claim, details: RestoreDetails) -> None:
+    archive = await details.open_archive(session.services, "restore")
+    chain = await archive.chain(await archive.manifest(details.backup))
+    await (await _open(session, archive, chain, details)).run_as_job(archive, claim)
+
+
+async def _open(
+    session: Session, archive: Archive, chain: list[Manifest], details: RestoreDetails
+) -> _RestoreRun:
+    restore = Restore(archive, chain, details.at)
+    source = await restore.read_catalog(session.services.virtual)
+    return _RestoreRun(session, details, restore, source, chain[-1].target)
+
+
+class _RestoreRun:
+    """The steps of a restore in one session."""
+
+    def __init__(
+        self,
+        session: Session,
+        details: RestoreDetails,
+        restore: Restore,
+        source: Catalog,
+        target: BackupTarget,
+    ) -> None:
+        self._session = session
+        self._kv = session.services.kv
+        self._details = details
+        self._restore = restore
+        self._source = source
+        self._target = target
+
+    def select(self, here: Catalog) -> Selection:
+        details, source, selection = self._details, self._source, Selection(self._source, here)
+        if details.target.kind == "TABLE" or (details.target.kind == "CLUSTER" and self._target.tables):
+            _select_tables(selection, details, _tables(details, source, self._target), source, here)
+        else:
+            _select_databases(selection, details, source, self._target)
+        selection.add_named_roles()
+        return selection
+
+    async def run_in_one_transaction(self, block: Block) -> None:
+        c = await ddl_context(self._session, block, "RESTORE")
+        selection = self.select(c.catalog)
+        ids = await assign_ids(selection, {}, c.new_ids)
+        if moved := moved_indexes(selection, ids):
+            async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
+                await writer.flush()
+                await self._restore.copy(moved, lambda pages: gather(list(map(c.txn.ingest, pages))))
+        await self._publish(block, c, selection, ids)
+
+    async def run_as_job(self, archive: Archive, claim: Claim) -> None:
+        async def finish(block: Block) -> None:
+            c = await ddl_context(self._session, block, "RESTORE")
+            selection = self.select(c.catalog)
+            await self._publish(
+                block, c, selection, await assign_ids(selection, self._details.ids, c.new_ids)
+            )
+            await claim.succeed_in(c.txn)
+
+        saved = await claim.read_checkpoints(RestoreCheckpoint)
+        with showing_progress(self._session, claim, archive.progress):
+            try:
+                first = saved[0] if saved else RestoreCheckpoint()
+                moved = dict(self._details.indexes)
+                await self._restore.copy(moved, partial(self._ingest, claim), first, claim.save_checkpoint)
+            except BaseException:
+                self._session.services.host.spawn(
+                    self._mark_late_rows(claim.id), f"late rows of job {claim.id}"
+                )
+                raise
+            await self._session.transactions.autocommit(finish)
+
+    async def _ingest(self, claim: Claim, pages: list[Writes]) -> None:
+        at, txn = await claim.fenced_timestamp(), self._kv.begin()
+        try:
+            await gather([txn.ingest(writes, at) for writes in pages])
+        finally:
+            await txn.rollback()
+
+    async def _mark_late_rows(self, job_id: int) -> None:
+        """Mark the rows of a job that has not succeeded as garbage again. Its end did that, but this run may have been
+        so slow that some of its rows arrived after the collector had finished."""
+
+        async def mark(txn: Txn) -> None:
+            mark_garbage(txn, [new for _, new in self._details.indexes])
+            await txn.commit()
+
+        record = await read_job(self._kv.snapshot(), job_id)
+        if record is not None and record.status in (Status.FAILED, Status.CANCELED):
+            await run(self._kv, mark)
+
+    async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
+        before = c.catalog
+        await self._restore.publish(c, selection, ids)
+        # Some tables have lost their parents.
+        await follow_parents(c, before, BackupStatement("RESTORE", self._details.location, ()), cascade=False)
+        block.set_catalog(c.catalog)
+
+
+def _select_databases(
+    selection: Selection, details: RestoreDetails, source: Catalog, target: BackupTarget
+) -> None:
+    new_name = details.new_db_name
+    if new_name and (len(details.target.names) > 1 or len(new_name.encode()) > NAME_BYTES_MAX):
+        raise sql_error(
+            "42601", f"new_db_name is the name of one database, of at most {NAME_BYTES_MAX} bytes"
+        )
+    if not details.target.names and not target.databases:
+        selection.add_roles()
+    for name in list(map(str, details.target.names)) or [one.name for one in source.databases()]:
+        database = source.database(name)
+        if database is None or target.tables:
+            raise sql_error("3D000", f'database "{name}" is not in the backup, which is of {target.text}')
+        selection.add_database(database, new_name or name)
+
+
+def _tables(details: RestoreDetails, source: Catalog, target: BackupTarget) -> list[TableDesc]:
+    if not details.target.names:
+        return _with_children(
+            source, target, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
+        )
+    databases, found = source.databases(), []
+    for name in details.target.names:
+        table = details.target.find_table(source, name, databases[0].name if len(databases) == 1 else "")
+        if table is None or not is_copied(target, table):
+            raise sql_error("42P01", f'table "{name}" is not in the backup', position=name.position)
+        found.append(table)
+    return _with_children(source, target, found)
+
+
+def _with_children(source: Catalog, target: BackupTarget, tables: list[TableDesc]) -> list[TableDesc]:
+    found = {one.id: one for table in tables for one in hierarchy_of(source, table)}
+    for table in found.values():
+        if not is_copied(target, table):
+            raise sql_error("42P01", f'table "{table.name}" is not in the backup')
+    return list(found.values())
+
+
+def _select_tables(
+    selection: Selection, details: RestoreDetails, tables: list[TableDesc], source: Catalog, here: Catalog
+) -> None:
+    if len({table.database_id for table in tables}) != 1:
+        raise sql_error("22023", "RESTORE needs tables that are in the backup, all of one database")
+    database = source.by_id(tables[0].database_id)
+    assert isinstance(database, DatabaseDesc)
+    name = details.into_db or database.name
+    into = here.database(name)
+    if into is None:
+        hint = "Create it, or name another: WITH into_db = '…'."
+        raise sql_error("3D000", f'database "{name}" does not exist', hint=hint)
+    selection.add_tables(tables, into, skip_foreign_keys=details.skip_missing_foreign_keys)

@@ -1,0 +1,184 @@
+"""CREATE, SHOW, PAUSE, RESUME and DROP SCHEDULE, and the start of a schedule's job."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.commands.backup import backup_details, describe, open_archive
+from txndb.sql.commands.backup_job import BackupDetails, check_same_target, latest_backup
+from txndb.sql.commands.job_runner import new_record, owner_of, store_job
+from txndb.sql.commands.jobs import require_jobs, require_writable, result_columns
+from txndb.sql.jobs.records import JobType, Status, allocate_id, read_job
+from txndb.sql.jobs.schedules import (
+    ALWAYS,
+    SCHEDULES_MAX,
+    Schedule,
+    default_full_backup,
+    delete_schedule,
+    put_schedule,
+    read_schedule,
+    read_schedules,
+)
+from txndb.sql.jobs.tables import SCHEDULE_COLUMNS, schedule_row, schedule_rows
+from txndb.sql.parse.jobtree import ControlSchedule, CreateSchedule, ShowSchedules
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.services import SqlServices
+from txndb.sql.session.session import Session
+from txndb.sql.types.datetime.interval import parse_interval
+from txndb.sql.types.representations import NAME_BYTES_MAX
+from txndb.txn.api import Txn
+from txndb.txn.run import run
+
+COLUMNS: Final = result_columns(SCHEDULE_COLUMNS)
+_DAY_US: Final = 24 * 3600 * 1_000_000
+_RETENTION_MAX_US: Final = 100 * 12 * 31 * _DAY_US
+
+
+def _check_options(node: CreateSchedule) -> dict[str, str]:
+    for name, _ in node.backup.options:
+        if name in ("detached", "no_hold", "allow_other_cluster"):
+            raise sql_error("42601", f'the backups of a schedule have no option "{name}"')
+    if not 0 < len(node.label.encode()) <= NAME_BYTES_MAX:
+        raise sql_error("42602", f"the label of a schedule has 1 to {NAME_BYTES_MAX} bytes")
+    options: dict[str, str] = {}
+    for name, value in node.options:
+        if name not in ("retention", "first_run"):
+            raise sql_error(
+                "42601", f'a schedule has no option "{name}"', hint="It has retention and first_run."
+            )
+        if name in options:
+            raise sql_error("42601", "conflicting or redundant options")
+        if not value:
+            raise sql_error("42601", f'option "{name}" needs a value')
+        options[name] = value
+    if options.get("first_run", "now") != "now":
+        raise sql_error("22023", "the only value of first_run is 'now'")
+    return options
+
+
+def _retention_us(text: str) -> int:
+    """Convert an interval. A month counts as 31 days, so that no backup goes earlier than was meant."""
+    interval = parse_interval(text)
+    total_us = (31 * interval.months + interval.days) * _DAY_US + interval.microseconds
+    if not 0 < total_us <= _RETENTION_MAX_US:
+        raise sql_error("22023", "retention must be a positive interval of at most 100 years")
+    return total_us
+
+
+async def create_schedule(session: Session, node: CreateSchedule, _s: Source, _p: Any, _b: Any) -> Result:
+    services, options = session.services, _check_options(node)
+    require_jobs(session, "CREATE SCHEDULE")
+    require_writable(session, "CREATE SCHEDULE")
+    archive, now_us = await open_archive(session, node.backup), services.wall_us()
+    schedule = Schedule(
+        id=0,
+        label=node.label,
+        owner=owner_of(session),
+        created_us=now_us,
+        command=describe(node.backup, archive),
+        location=archive.location.address,
+        details=b"",
+        recurrence=node.recurrence,
+        full_backup=default_full_backup(node.recurrence, now_us)
+        if node.full_backup is None
+        else node.full_backup,
+        retention_us=_retention_us(options["retention"]) if "retention" in options else 0,
+        next_run_us=0,
+    )
+    next_run_us = schedule.next_run_after(now_us)
+    schedule.next_run_us = now_us if "first_run" in options else next_run_us
+    if not _may_create(session, node, schedule, await read_schedules(services.kv.snapshot())):
+        return Result("CREATE SCHEDULE", COLUMNS, [])
+    details = await backup_details(session, node.backup, archive)
+    with reading(services, None) as block:
+        details.target.resolve(await block.tracking_catalog(), None)
+    check_same_target(archive, await latest_backup(services, archive, details), details.target)
+    schedule.id = await allocate_id(services.kv)
+    details.marker = f"schedule-{services.admin.cluster_name}-{schedule.id}"
+    details.no_hold = schedule.full_backup == ALWAYS
+    schedule.details = msgspec.msgpack.encode(details)
+    await archive.location.write(details.marker, b"")
+
+    async def store(txn: Txn) -> bool:
+        if not _may_create(session, node, schedule, await read_schedules(txn)):
+            return False
+        put_schedule(txn, schedule)
+        await txn.commit()
+        return True
+
+    rows = [schedule_row(schedule, None)] if await run(services.kv, store) else []
+    services.jobs.poll_soon()
+    return Result("CREATE SCHEDULE", COLUMNS, rows)
+
+
+def _may_create(session: Session, node: CreateSchedule, new: Schedule, others: list[Schedule]) -> bool:
+    if any(other.label == new.label for other in others):
+        if not node.if_not_exists:
+            raise sql_error("42710", f'schedule "{new.label}" already exists')
+        session.notice("NOTICE", "42710", f'schedule "{new.label}" already exists, skipping')
+        return False
+    if len(others) >= SCHEDULES_MAX:
+        raise sql_error("54000", f"a cluster may have at most {SCHEDULES_MAX} schedules")
+    for other in others:
+        if other.location == new.location:
+            message = f'schedule "{other.label}" already writes to {new.location}'
+            raise sql_error("55000", message, hint="Give each schedule a location of its own.")
+    return True
+
+
+async def show_schedules(session: Session, _n: ShowSchedules, _s: Source, _p: Any, _b: Any) -> Result:
+    rows = await schedule_rows(session.services.kv)
+    return Result(f"SHOW {len(rows)}", COLUMNS, rows)
+
+
+async def control_schedule(session: Session, node: ControlSchedule, _s: Source, _p: Any, _b: Any) -> Result:
+    """Run DROP, PAUSE or RESUME SCHEDULE. A job that is running goes on."""
+    services, tag = session.services, f"{node.verb} SCHEDULE"
+    require_writable(session, tag)
+
+    async def change(txn: Txn) -> bool:
+        found = [one for one in await read_schedules(txn) if node.schedule in (one.id, one.label)]
+        for schedule in found:
+            if node.verb == "DROP":
+                delete_schedule(txn, schedule.id)
+            elif schedule.is_paused != (node.verb == "PAUSE"):
+                schedule.is_paused = node.verb == "PAUSE"
+                schedule.next_run_us = schedule.next_run_after(services.wall_us())
+                put_schedule(txn, schedule)
+        await txn.commit()
+        return bool(found)
+
+    if not await run(services.kv, change):
+        if not node.if_exists:
+            raise sql_error("42704", f'schedule "{node.schedule}" does not exist')
+        session.notice("NOTICE", "00000", f'schedule "{node.schedule}" does not exist, skipping')
+    services.jobs.poll_soon()
+    return Result(tag)
+
+
+async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
+    """Create a schedule's job if it is due. The same transaction sets the next time, so one node succeeds (rule J9)."""
+
+    async def start(txn: Txn) -> None:
+        schedule, now_us = await read_schedule(txn, schedule_id), services.wall_us()
+        if schedule is None or not schedule.is_due(now_us):
+            return
+        last = await read_job(txn, schedule.last_job_id)
+        if last is not None and not last.is_finished:
+            return
+        record = await new_record(services, JobType.BACKUP, schedule.command, schedule.owner)
+        details = msgspec.msgpack.decode(schedule.details, type=BackupDetails)
+        details.is_incremental = last is not None and last.status is not Status.FAILED
+        record.schedule_id, schedule.last_job_id = schedule.id, record.id
+        schedule.next_run_us = schedule.next_run_after(now_us)
+        store_job(txn, record, details)
+        put_schedule(txn, schedule)
+        await txn.commit()
+
+    await run(services.kv, start)
+    services.jobs.poll_soon()
