@@ -76,9 +76,9 @@ def test_charts_add_histograms_and_keep_the_history_of_a_dead_node():
     world.next_sample()
     assert float(world.lines("Statements")["all nodes"][-1]) == pytest.approx(200, rel=0.01)
     # Only half a percent are slow, so the cluster's 99th percentile is about 1 ms, and not the mean of the nodes'.
-    assert re.fullmatch(r"1\.\d+ ms", world.lines("Latency, 99th percentile")["all nodes"][-1])
+    assert re.fullmatch(r"1\.\d+", world.lines("Latency, 99th percentile")["all nodes"][-1])
     by_node = {name: line[-1] for name, line in world.lines("Latency, 99th percentile", by="node").items()}
-    assert re.fullmatch(r"– 1\.\d+ ms 2\.\d+ s", " ".join(by_node.values()))
+    assert re.fullmatch(r"– 1\.\d+ ms 2\.\d+", " ".join(by_node.values()))
     before = world.lines("Statements")["all nodes"][-1]
     world.hosts[1].kill()
     world.next_sample()

@@ -102,6 +102,9 @@ def test_the_command_shrinks_saves_and_replays(tmp_path: Path) -> None:
     files = sorted(tmp_path.iterdir())
     assert [file.name for file in files] == ["cycle-1.json", "cycle-2.json"]
     assert f"replay with: txndb sim --replay {files[1]}" in result.output
+    drawn = CliRunner().invoke(command, ["--replay", str(files[0]), "--trace", str(tmp_path / "run.html")])
+    assert drawn.exit_code == 1
+    assert "Violation: " in (tmp_path / "run.html").read_text("utf-8")
     again = CliRunner().invoke(command, ["--replay", str(files[0]), "--trace"])
     assert again.exit_code == 1
     assert "VIOLATION" in again.output

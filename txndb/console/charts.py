@@ -55,7 +55,7 @@ def chart(title: str, units: Units, lines: Sequence[Line], window: Window, *, is
         aria_label=f"{title}, at most {quantity(highest, units)}",
     )
     heading = tag("h2", title, " ", tag("small", unit), tag("time"))
-    legend = tag("p", [_legend(line, units) for line in lines], class_="legend")
+    legend = tag("p", [_legend(line, units, unit) for line in lines], class_="legend")
     return tag(
         "section", heading, legend, plot, class_="chart", data_end=window.end_us, data_step=window.step_us
     )
@@ -85,11 +85,8 @@ def _path(line: Line, top: float, *, is_filled: bool) -> Html:
     return tag("g", area, tag("path", d="".join(strokes), class_="line"), class_=f"color{line.color}")
 
 
-def _legend(line: Line, units: Units) -> Html:
-    has_one_unit = len(units) == 1
-    texts = [
-        "–" if value is None else figure(value / units[0][1]) if has_one_unit else quantity(value, units)
-        for value in line.values
-    ]
+def _legend(line: Line, units: Units, axis_unit: str) -> Html:
+    """Name a line with its latest value. A value has its unit only if that is not the one in the heading."""
+    texts = ["–" if one is None else quantity(one, units).removesuffix(f" {axis_unit}") for one in line.values]
     value = tag("b", texts[-1], data_values="|".join(texts))
     return tag("span", tag("i", class_=f"swatch color{line.color}"), line.name, " ", value)
