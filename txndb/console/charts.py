@@ -87,6 +87,8 @@ def _path(line: Line, top: float, *, is_filled: bool) -> Html:
 
 def _legend(line: Line, units: Units, axis_unit: str) -> Html:
     """Name a line with its latest value. A value has its unit only if that is not the one in the heading."""
-    texts = ["–" if one is None else quantity(one, units).removesuffix(f" {axis_unit}") for one in line.values]
+    texts = [
+        "–" if one is None else quantity(one, units).removesuffix(f" {axis_unit}") for one in line.values
+    ]
     value = tag("b", texts[-1], data_values="|".join(texts))
     return tag("span", tag("i", class_=f"swatch color{line.color}"), line.name, " ", value)
