@@ -9,6 +9,7 @@ from click.testing import CliRunner
 import txndb
 from tests.backup.test_backups import code, one, other, rows  # noqa: F401
 from txndb.shell.cli import main
+from txndb.sql.session.redaction import fingerprint, for_log
 
 KEY, WRONG_KEY = (f"encryption_key = '{digits * 32}'" for digits in ("0f", "1f"))
 
@@ -76,3 +77,10 @@ def test_the_command_line_reads_a_passphrase_from_a_file(tmp_path):
     assert "one line" in run("list", place, secret="\n").output
     assert run("restore", place, "--url", new, secret="it's open").exit_code == 0
     assert "42" in CliRunner().invoke(main, ["sql", new, "-e", "TABLE t"]).output
+
+
+@pytest.mark.parametrize("secret", ["'sesame'", '"sesame"', "sesame", "0sesame", "'open 'sesame'"])
+def test_a_secret_is_redacted_even_if_it_is_misquoted(secret):
+    sql = f"BACKUP INTO '/b' WITH encryption_passphrase = {secret}, detached"
+    assert "sesame" not in for_log(sql) + fingerprint(sql)
+    assert for_log(sql).endswith("detached") == (secret == "'sesame'")

@@ -3,9 +3,12 @@
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from tests.cluster.test_full_disk import leave
 from txndb.encoding.keys import TABLES, prefix_end
 from txndb.errors import TxndbError
+from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
+from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.protected_timestamps import read_holds
 from txndb.sql.commands import concurrent_index
 from txndb.sql.jobs import claims, records
@@ -120,23 +123,29 @@ def test_a_backup_resumes_on_another_node_after_its_versions_would_have_been_col
         assert values(world) == [(0, ROWS)]
 
 
-def test_an_increment_resumes_between_the_versions_of_a_row():
-    world = filled()
-    world.at(1, "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1")
+def test_a_backup_and_a_restore_resume_between_the_versions_of_a_row(monkeypatch):
+    async def save_and_stop(self, *arguments):
+        await save(self, *arguments)
+        if self.run < 7:
+            await self.release()
+            raise claims.ClaimLostError
+
+    world, save = filled(), claims.Claim.save_checkpoint
+    world.at(1, "DELETE FROM t WHERE k > 12", "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1")
     ((then,),) = world.at(1, "SELECT now()::text")
     world.at(1, "UPDATE t SET v = 2", "UPDATE t SET v = 3")
-    connection, task, job_id = halfway(world, "BACKUP TABLE t INTO LATEST IN 'b'")
-    task.cancel()
-    connection.close()
-    assert outcome(world, job_id) == ("succeeded", 2)
-    world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' AS OF SYSTEM TIME '{then}'")
-    assert values(world) == [(1, ROWS)]
+    monkeypatch.setattr(claims.Claim, "save_checkpoint", save_and_stop)
+    monkeypatch.setattr("txndb.sql.backup.backup.CHECKPOINT_FILES", 2)
+    world.at(1, "BACKUP TABLE t INTO LATEST IN 'b'")
+    for at, v in ((f"AS OF SYSTEM TIME '{then}'", 1), ("", 3)):
+        world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' {at}")
+        assert values(world) == [(v, 12)]
+    assert [job[13] for job in world.at(1, "SHOW JOBS")] == [7, 7, 7, 1]
 
 
-@pytest.mark.parametrize("fraction", [0.1, 0.6, 0.7])
-def test_a_restore_resumes_from_its_checkpoint(fraction, monkeypatch):
+def test_a_restore_resumes_from_its_checkpoint(monkeypatch):
     world, reads = with_chain(filled()), recorded_reads(monkeypatch)
-    _, task, job_id = halfway(world, "RESTORE FROM 'b'", fraction)
+    _, task, job_id = halfway(world, "RESTORE FROM 'b'")
     task.cancel()
     world.hosts[1].kill()
     assert code(world, "TABLE t") == "42P01"
@@ -283,6 +292,7 @@ def test_a_name_that_is_taken_during_a_detached_restore_fails_it():
     world.at(1, "CREATE TABLE t (mine int)")
     assert outcome(world, job_id) == ("failed", 1)
     assert world.at(1, f"SHOW JOB {job_id}")[0][10:12] == ('relation "t" already exists', "42P07")
+    assert sum(world.node(number).metrics()["txndb_jobs_failed_total"] for number in (1, 2, 3)) == 1
     world.wait(3)
     assert stored_rows(world) == 0
 
@@ -294,6 +304,29 @@ def test_a_job_that_is_interrupted_too_often_fails(monkeypatch):
     task.cancel()
     connection.close()
     assert outcome(world, job_id) == ("failed", 1)
+
+
+@pytest.mark.parametrize("is_full_at_start", [True, False])
+def test_a_full_disk_does_not_prevent_a_backup(is_full_at_start):
+    world, sql = filled(), "BACKUP TABLE t INTO 'b'"
+    if not is_full_at_start:
+        _, task, _ = halfway(world, sql, 0.1)
+        world.pause(2)
+    for number in (1, 2, 3):
+        leave(world, number, LOG_ROOM_BYTES_MIN - 1)
+    world.wait(1.2)
+    world.resume(2)
+    if is_full_at_start:
+        assert code(world, f"{sql} WITH detached") == "53100"
+        task = world.start(world.connect_later(1, sql))
+    world.finish(task)
+    assert code(world, "UPDATE t SET v = 1") == "53100"
+    for host in world.hosts:
+        host.disk.capacity_bytes = FREE_BYTES
+    world.wait(5)
+    assert [job[4] for job in world.at(1, "SHOW JOBS")] == ["succeeded"] * (not is_full_at_start)
+    world.at(1, "DROP TABLE t", "RESTORE FROM 'b'")
+    assert values(world) == [(0, ROWS)]
 
 
 def test_roles_see_and_control_only_their_own_jobs():

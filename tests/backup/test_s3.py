@@ -183,4 +183,9 @@ def test_a_bad_setting_is_named_and_the_session_lives(bucket, monkeypatch):
             with pytest.raises(txndb.Error) as caught:
                 conn.execute(f"BACKUP INTO '{location}'")
             assert caught.value.sqlstate == "22023" and "sesame" not in str(caught.value)
-        conn.execute(f"BACKUP INTO '{bucket}/fine'")
+        with monkeypatch.context() as patch, pytest.raises(txndb.Error, match="no valid request"):
+            patch.setattr(s3, "_PATTERNS", {})  # stands for a setting that has no check
+            patch.setenv("AWS_ACCESS_KEY_ID", "a\nb")
+            conn.execute(f"BACKUP INTO '{bucket}'")
+        conn.execute(f"BACKUP INTO '{bucket}/fine é%#'")
+        assert len(conn.execute(f"SHOW BACKUPS IN '{bucket}/fine é%#' WITH check_files").fetchall()) == 1

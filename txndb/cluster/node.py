@@ -740,6 +740,7 @@ class Node:
             **self.placement.metrics(),
             **self.scheduler.metrics(),
             **self.sql.services.statements.metrics(),
+            **self.sql.services.jobs.metrics(),
         }
 
     def status(self) -> dict[str, Any]:

@@ -25,6 +25,8 @@ BY_SUBJECT: Final = {
         "txndb_statements_slow_total": "Statements that took longer than the limit slow_statement.",
         "txndb_statement_batches_total": "Batches of statements that have finished.",
         "txndb_statements_batched_total": "Statements that ran in a batch.",
+        "txndb_jobs_running": "Backups, restores and concurrent index builds that this node runs.",
+        "txndb_jobs_failed_total": "Jobs that have failed on this node.",
         "txndb_nearby_reads_total": "Follower reads that the nearest replica answered.",
     },
     "Admission control": {

@@ -162,6 +162,11 @@ class S3Location:
                 reason, is_answer, is_transient = _diagnose(error)
                 self._has_answered |= is_answer
                 is_slow = isinstance(error, TimeoutError)
+            except Exception as error:
+                if type(error).__name__ != "RustPanic":  # the library has no importable class for it
+                    raise
+                hint = "Check the AWS_… variables in the node's environment."
+                raise sql_error("22023", f"{failure}: no valid request could be made", hint=hint) from None
             else:
                 self._has_answered = True
                 return result

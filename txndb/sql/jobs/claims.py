@@ -63,8 +63,12 @@ class JobRegistry:
         self.wall_us = wall_us
         self.claims: dict[int, Claim] = {}
         """The claims that are being renewed, by job id."""
+        self.failed_count = 0
         self.poll_soon: Callable[[], None] = lambda: None
         """Makes the node look for jobs to adopt and schedules to run."""
+
+    def metrics(self) -> dict[str, float]:
+        return {"txndb_jobs_running": len(self.claims), "txndb_jobs_failed_total": self.failed_count}
 
     def is_adoptable(self, record: JobRecord) -> bool:
         """Whether a job's claim has expired, or belongs to an earlier process of this node."""
@@ -95,6 +99,7 @@ class JobRegistry:
                 error = JobError("54000", f"the job was interrupted {RUNS_MAX} times", record.running_status)
                 await end_job(txn, record, Status.FAILED, self.wall_us(), error)
             await txn.commit()
+            self.failed_count += claim is None
             return claim
 
         return await run(self.kv, take)
@@ -190,6 +195,7 @@ class Claim:
         """End the job as failed with the error, or as succeeded."""
         status, stored = (Status.FAILED, JobError.of(error)) if error else (Status.SUCCEEDED, None)
         await self.update(lambda txn, record: end_job(txn, record, status, record.modified_us, stored))
+        self._registry.failed_count += error is not None
 
     async def release(self, error: TxndbError | None = None) -> None:
         """Give up the claim. After an error, the job is adopted later the more often it has run."""

@@ -20,6 +20,12 @@ _PIECE: Final = re.compile(
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 _OF_ROLE: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
 _MISQUOTED: Final = re.compile(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
+_BACKUP_SECRET: Final = re.compile(
+    r'(\bencryption_(?:key|passphrase)\b"?)(?! ?= ?\?(?:[ ,;]|\Z)).+', re.IGNORECASE
+)
+_OF_BACKUP: Final = re.compile(
+    r"(?:^|;)[ ?]*(?:backup|restore|show backups|create schedule)\b", re.IGNORECASE
+)
 FOLDED_CHARS_MAX: Final = 200_000
 _FOLDED: Final = "/*, ... */"
 _PARAMETER: Final = re.compile(r"(?<![\w$])\$[0-9]+")
@@ -56,6 +62,8 @@ def for_log(text: str) -> str:
     line = " ".join("".join("?" if hidden else piece for piece, hidden in _pieces(text)).split())
     if _OF_ROLE.search(line):
         line = _MISQUOTED.sub(r"\1 ?", line)
+    if _OF_BACKUP.search(line):
+        line = _BACKUP_SECRET.sub(r"\1 ?", line)
     return _printable(line)
 
 
@@ -67,7 +75,8 @@ def with_short_lists(text: str) -> str:
 def fingerprint(text: str) -> str:
     """Return the text as pg_stat_statements shows it: one line without comments, with parameters for constants. Lists
     of constants after IN and ARRAY, and the rows of VALUES, are folded, so that their lengths make no difference."""
-    if _OF_ROLE.search(logged := for_log(text)):
+    logged = for_log(text)
+    if _OF_ROLE.search(logged) or (_OF_BACKUP.search(logged) and _BACKUP_SECRET.search(logged)):
         return logged
     pieces = (
         piece if not hidden else " " if piece.startswith(("--", "/*")) else "$0"
