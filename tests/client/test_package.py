@@ -33,14 +33,14 @@ def test_a_node_does_not_load_the_driver() -> None:
 def test_the_readmes_transfer_runs() -> None:
     """The function of the quick tour, on a database in this process."""
     block = README.read_text("utf-8").split("```python\n")[1].split("```")[0]
-    lines = [line for line in block.splitlines() if not line.startswith("conn = ")]
+    program = block.replace('txndb.connect("txndb://127.0.0.1:7432/defaultdb")', "database.clone()")
     connection = txndb.connect()
     try:
         cursor = connection.cursor()
         cursor.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
         cursor.execute("INSERT INTO accounts VALUES (1, 100), (2, 0)")
         connection.commit()
-        exec(compile("\n".join(lines), "README.md", "exec"), {"conn": connection})
+        exec(compile(program, "README.md", "exec"), {"database": connection})
         cursor.execute("SELECT balance FROM accounts ORDER BY id")
         assert cursor.fetchall() == [(90,), (10,)]
     finally:

@@ -1,5 +1,6 @@
 """Generates the reference pages of the manual from the code. `make golden` writes them."""
 
+import copy
 import inspect
 from collections import defaultdict
 from types import ModuleType
@@ -220,6 +221,8 @@ def settings():
 
 
 def command_sections(command, parent, name):
+    command = copy.copy(command)
+    command._help_option = None  # Click keeps the option that it made for an earlier context.
     context = click.Context(command, parent, name, terminal_width=110, **command.context_settings)
     yield f"{'#' * min(context.command_path.count(' ') + 1, 3)} {context.command_path}" if parent else ""
     yield f"```text\n{command.get_help(context)}\n```"
