@@ -18,6 +18,8 @@ class Bucket:
     def __init__(self, address: str) -> None:
         self.address = address
         self.files: dict[str, bytes] = {}
+        self.last_event = ""
+        """It is "writing" from the start of a write, "read" from the end of a read, and empty after another call."""
 
     async def names(self, directory: str = "") -> list[str]:
         prefix = f"{directory}/" if directory else ""
@@ -28,9 +30,11 @@ class Bucket:
         data = await self.run_blocking(lambda: self.files.get(name))
         if data is None:
             raise sql_error("58P01", f"could not read {self.address}/{name}: No such file or directory")
+        self.last_event = "read"
         return data
 
     async def write(self, name: str, data: bytes) -> None:
+        self.last_event = "writing"
         await self.run_blocking(lambda: self.files.update({name: data}))
 
     async def delete(self, name: str) -> None:
@@ -38,4 +42,5 @@ class Bucket:
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         await asyncio.sleep(_CALL_S)
+        self.last_event = ""
         return work()

@@ -23,13 +23,14 @@ from txndb.sim.trace import Trace
 
 _DATABASE: Final = "jobs"
 _ROWS: Final = 24
-_JOBS_MAX: Final = 6
+_JOBS_MAX: Final = 12
 _TIMEOUT_US: Final = 90_000_000
+_CLAIM_S: Final = 2.0
 _LOOK_S: Final = 0.002
 _LOOKS_MAX: Final = 5000
 _KEY: Final = f"encryption_key = '{'5a' * 32}'"
 _UPDATE: Final = "UPDATE live SET v = v + 1"
-_FAULTS: Final = ("kill", "kill", "pause", "pause", "pause", "pause_and_cancel", "hang_up")
+_FAULTS: Final = ("kill", "kill", *["pause"] * 5, "pause_and_cancel", "hang_up")
 _EXCUSED: Final = ("53100", "55P03")
 """A job may fail for a full disk, or for the lock timeout of its statement."""
 
@@ -90,8 +91,10 @@ class JobActor:
     async def act(self, rng: Random) -> None:
         if len(self._jobs) == _JOBS_MAX:
             return
-        kind, name = rng.choice(("backup", "restore", "index")), f"job_{len(self._jobs) + 1}"
-        options = [f"new_db_name = '{name}'"] if kind == "restore" else rng.choice((["no_hold"], [_KEY]))
+        kind, name = rng.choice(("backup", "restore") * 2 + ("index",)), f"job_{len(self._jobs) + 10}"
+        options = (
+            [f"new_db_name = '{name}'"] if kind == "restore" else rng.choice((["no_hold"], [_KEY], [_KEY]))
+        )
         job = _Job(kind, name, options, self._updates)
         self._jobs.append(job)
         detached = kind != "index" and rng.random() < 0.3
@@ -102,6 +105,7 @@ class JobActor:
             if (found := await self._find_claim(job, statement)) is not None:
                 job.is_protected = loop.time() < began_s + 2
                 await asyncio.sleep(rng.random() * (0.02 if kind == "index" else 0.15))
+                await self._wait_for_write(job)
                 await self._disturb(rng, job, *found, statement)
         finally:
             statement.cancel()
@@ -126,6 +130,15 @@ class JobActor:
             await asyncio.sleep(_LOOK_S)
         return None
 
+    async def _wait_for_write(self, job: _Job) -> None:
+        """Wait a little for the moment at which a slow node can do most harm: just before it writes a file or rows."""
+        address, event = (job.name, "writing") if job.kind == "backup" else ("chain", "read")
+        bucket = self._hosts[0].shared.buckets[address]
+        for _ in range(0 if job.kind == "index" else 30):
+            if bucket.last_event == event:
+                return
+            await asyncio.sleep(_LOOK_S)
+
     async def _disturb(
         self, rng: Random, job: _Job, host: SimHost, job_id: int, statement: asyncio.Task[bool]
     ) -> None:
@@ -149,7 +162,14 @@ class JobActor:
                     job.told = "canceled"
                 await self._run(rng, _UPDATE, hosts=others)
                 self._updates += 1
-            await asyncio.sleep(rng.random() * 8)
+                if rng.random() < 0.7:  # the node comes back only after its successor has finished
+                    await asyncio.sleep(_CLAIM_S)
+                    await self._run(rng, f"RESUME JOB {job_id}", hosts=others)  # makes a node look for jobs
+                    await self._run(
+                        rng, f"SHOW JOB WHEN COMPLETE {job_id}", hosts=others, timeout_us=5_000_000
+                    )
+                else:
+                    await asyncio.sleep(rng.random() * 6)
         finally:
             if fault == "kill":
                 Scene.start(host)
@@ -201,12 +221,17 @@ class JobActor:
         return await self._run(Random(0), sql, database)
 
     async def _run(
-        self, rng: Random, sql: str, database: str = _DATABASE, hosts: list[SimHost] | None = None
+        self,
+        rng: Random,
+        sql: str,
+        database: str = _DATABASE,
+        hosts: list[SimHost] | None = None,
+        timeout_us: int = _TIMEOUT_US,
     ) -> list[tuple[Any, ...]]:
         ready = [host for host in hosts or self._hosts if host.ready]
         if not ready:
             raise ConnectionLostError("no node is ready")
-        connection = SimConnection(rng.choice(ready), _TIMEOUT_US)
+        connection = SimConnection(rng.choice(ready), timeout_us)
         try:
             await connection.open(database)
             return (await connection.execute(sql)).rows
