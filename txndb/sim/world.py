@@ -45,7 +45,7 @@ from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
 from txndb.sim.operators.operator import Operator
-from txndb.sim.options import Fault, WorldOptions, calm
+from txndb.sim.options import JOB, Fault, WorldOptions, calm
 from txndb.sim.safety import RaftWatch
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
@@ -175,6 +175,7 @@ class World:
             catalog_lease_us=options.catalog_lease_us,
             outcome_ttl_us=options.outcome_ttl_us,
             page_rows=options.page_rows,
+            backup_file_bytes=512 if JOB in options.database_kinds else 65_536,
             raft=options.raft,
             policy=Policy(settings=options.settings),
             promises=Promises(

@@ -149,6 +149,7 @@ class Machinery(msgspec.Struct, frozen=True):
     outcome_ttl_us: int = OUTCOME_TTL_US
     raft: RaftOptions = RaftOptions()
     policy: Policy = Policy()
+    backup_file_bytes: int = 512
     page_rows: int = 0
     """The most rows in a scan's page, or 0 for the default."""
     promises: Promises | None = None

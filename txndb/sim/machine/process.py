@@ -31,9 +31,7 @@ from txndb.sim.watchers.promises import WatchedReplica
 _LOOK_US: Final = 1_000
 _LOOKS_US: Final = 3_000_000
 
-_SHORT_LIMITS: Final = NodeLimits(
-    versions_us=3_000_000, backup_hold_us=6_000_000, backup_file_bytes=512, job_claim_us=2_000_000
-)
+_SHORT_LIMITS: Final = NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000, job_claim_us=2_000_000)
 
 
 class PagingReplica(WatchedReplica):
@@ -187,7 +185,9 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
         error_bound_us=shared.clock.error_bound_us,
         binary_version=env.host.binary_version,
         gc_every_us=GC_EVERY_US if real_periods else 1_000_000,
-        limits=NodeLimits() if real_periods else _SHORT_LIMITS,
+        limits=NodeLimits()
+        if real_periods
+        else msgspec.structs.replace(_SHORT_LIMITS, backup_file_bytes=shared.backup_file_bytes),
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,
         raft=shared.raft,
