@@ -89,3 +89,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is slow for one statement in twenty"
+      - alert: TxndbJobFailed
+        expr: increase(txndb_jobs_failed_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A backup, a restore or an index build failed on {{ $labels.instance }}; SHOW JOBS says why"

@@ -7,6 +7,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from typing import Any, TypeVar
 
+import msgspec
+
 from txndb.cluster.node import Node
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
@@ -69,7 +71,7 @@ class LeaseWorld:
             seed=seed,
             machines=machines,
             policy=policy,
-            raft=raft,
+            raft=msgspec.structs.replace(raft, reserve_bytes=1 << 20),  # As in the simulator; more is slow.
             engine_flush_bytes=1_000_000,
             catalog_lease_us=LEASE_US,
             outcome_ttl_us=OUTCOME_TTL_US,

@@ -194,7 +194,8 @@ class World:
         collecting = gc.isenabled()
         gc.disable()
         gc.collect()
-        settled = gc.get_freeze_count() > 0
+        # Frozen objects are not listed. `gc.get_freeze_count` would visit each, which takes as long as a short run.
+        settled = not any(one is World for one in gc.get_objects())
         if not settled:
             gc.freeze()  # collections during the run need not look at what was there before
         try:
