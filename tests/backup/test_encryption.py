@@ -59,6 +59,7 @@ def test_bad_keys_are_refused_without_being_shown(one, tmp_path):  # noqa: F811
         "encryption_key = 'sesame'": "22023",
         "encryption_passphrase = ''": "42601",
         f"encryption_passphrase = 'sesame', {KEY}": "42601",
+        "encryption_passphrase = 'sesame', encryption_passphrase = 'barley'": "42601",
     }.items():
         with pytest.raises(txndb.Error) as caught:
             one.execute(f"BACKUP INTO '{tmp_path}' WITH {options}")

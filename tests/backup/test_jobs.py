@@ -286,6 +286,17 @@ def test_a_backup_whose_files_were_deleted_meanwhile_fails():
         world.finish(task)
 
 
+def test_an_increment_whose_base_was_deleted_meanwhile_fails():
+    world = filled()
+    ((base, *_),) = world.at(1, "BACKUP TABLE t INTO 'b'")
+    ((job_id,),) = world.at(1, "BACKUP TABLE t INTO LATEST IN 'b' WITH detached")
+    world.at(1, f"PAUSE JOB {job_id}")
+    del files(world)[f"{base}.manifest"]
+    world.at(1, f"RESUME JOB {job_id}")
+    assert outcome(world, job_id)[0] == "failed"
+    assert not any(name.endswith(".manifest") for name in files(world))
+
+
 def test_a_name_that_is_taken_during_a_detached_restore_fails_it():
     world = with_chain(filled())
     ((job_id,),) = world.at(2, "RESTORE FROM 'b' WITH detached")

@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.backup.test_backups import code, one, rows  # noqa: F401
-from tests.backup.test_jobs import KEY, files, until
+from tests.backup.test_backups import code, one, other, rows  # noqa: F401
+from tests.backup.test_jobs import KEY, files, outcome, until
 from tests.cluster.leaseworld import dispose_worlds, leased
 from txndb.sql.backup.archive import BackupTarget, Manifest
 from txndb.sql.backup.retention import expired_backups
@@ -135,19 +135,21 @@ def test_the_statements(one, tmp_path):  # noqa: F811
     assert (row[3].astimezone(UTC).strftime("%H:%M") in ("02:30", "00:00")) and row[3] > datetime.now(UTC)
     assert rows(one, "TABLE txndb_internal.schedules") == [row] and "abab" not in str(row)
     assert rows(one, create.replace("SCHEDULE", "SCHEDULE IF NOT EXISTS")) == []
-    other = f"CREATE SCHEDULE s FOR BACKUP INTO '{tmp_path}/b' RECURRING"
+    second = f"CREATE SCHEDULE s FOR BACKUP INTO '{tmp_path}/b' RECURRING"
     for sql, expected in {
         create: "42710",
         create.replace("every", "each"): "55000",
-        f"{other} '61 * * * *'": "22023",
-        f"{other} '* * * * * *'": "22023",
-        f"{other} '0 0 31 2 *'": "22023",
-        f"{other} '@daily' FULL BACKUP ''": "22023",
-        f"{other} '@daily' WITH SCHEDULE OPTIONS retention = '-1 day'": "22023",
-        f"{other} '@daily' WITH SCHEDULE OPTIONS retention = 'long'": "22007",
-        f"{other} '@daily' WITH SCHEDULE OPTIONS colour = 'red'": "42601",
-        f"{other} '@daily'".replace("RECURRING", "WITH detached RECURRING"): "42601",
-        f"{other} '@daily'".replace("BACKUP", "BACKUP TABLE nothing"): "42P01",
+        f"{second} '61 * * * *'": "22023",
+        f"{second} '* * * * * *'": "22023",
+        f"{second} '0 0 31 2 *'": "22023",
+        f"{second} '@daily' FULL BACKUP ''": "22023",
+        f"{second} '@daily' WITH SCHEDULE OPTIONS retention = '-1 day'": "22023",
+        f"{second} '@daily' WITH SCHEDULE OPTIONS retention = '30'": "22023",
+        f"{second} '@daily' WITH SCHEDULE OPTIONS retention = '6m'": "22023",
+        f"{second} '@daily' WITH SCHEDULE OPTIONS retention = 'long'": "22007",
+        f"{second} '@daily' WITH SCHEDULE OPTIONS colour = 'red'": "42601",
+        f"{second} '@daily'".replace("RECURRING", "WITH detached RECURRING"): "42601",
+        f"{second} '@daily'".replace("BACKUP", "BACKUP TABLE nothing"): "42P01",
         "DROP SCHEDULE s": "42704",
         "CANCEL SCHEDULE 1": "42601",
     }.items():
@@ -158,3 +160,39 @@ def test_the_statements(one, tmp_path):  # noqa: F811
     for _ in range(2):
         one.execute(f"DROP SCHEDULE IF EXISTS {row[0]}")
     assert rows(one, "SHOW SCHEDULES") == []
+
+
+def test_retention_keeps_what_a_paused_restore_or_increment_needs(world):
+    world.at(
+        1,
+        "CREATE SCHEDULE s FOR BACKUP TABLE t INTO 'b' RECURRING '2' FULL BACKUP ALWAYS "
+        "WITH SCHEDULE OPTIONS retention = '1 second'",
+        "CREATE DATABASE d",
+    )
+    paused = []
+    for sql in ("RESTORE TABLE t FROM 'b' WITH into_db = 'd',", "BACKUP TABLE t INTO LATEST IN 'b' WITH"):
+        after_jobs(world, len(world.at(1, JOBS)) + 1)
+        ((job_id,),) = world.at(1, f"{sql} detached")
+        world.at(1, f"PAUSE JOB {job_id}")
+        paused.append(job_id)
+    after_jobs(world, len(world.at(1, JOBS)) + 3)
+    for job_id in paused:
+        world.at(1, f"RESUME JOB {job_id}")
+        assert outcome(world, job_id)[0] == "succeeded"
+    world.at(1, "PAUSE SCHEDULE s")
+    after_jobs(world, len(world.at(1, JOBS)))
+    assert "incremental" in {row[1] for row in world.at(1, "SHOW BACKUPS IN 'b' WITH check_files")}
+
+
+def test_retention_works_behind_the_encrypted_backups_of_a_lost_cluster(one, other, tmp_path):  # noqa: F811
+    ((lost, *_),) = rows(other, f"BACKUP INTO '{tmp_path}' WITH {KEY}")
+    one.execute(f"BACKUP INTO '{tmp_path}' WITH allow_other_cluster, {KEY}")
+    one.execute(
+        f"CREATE SCHEDULE s FOR BACKUP INTO '{tmp_path}' WITH {KEY} RECURRING '@daily' "
+        "WITH SCHEDULE OPTIONS retention = '1 day', first_run = 'now'"
+    )
+    while (job_id := rows(one, "SHOW SCHEDULES")[0][7]) is None:
+        pass
+    (job,) = rows(one, f"SHOW JOB WHEN COMPLETE {job_id}")
+    assert (job[4], job[10]) == ("succeeded", None)
+    assert rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files, {KEY}")[0][0] == lost

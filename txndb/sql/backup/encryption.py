@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 
 PASSPHRASE_OPTION: Final = "encryption_passphrase"
 KEY_OPTION: Final = "encryption_key"
@@ -27,6 +27,10 @@ _SECRET_NAMES: Final = {_SCRYPT: "passphrase", _HKDF: "key"}
 _HINT: Final = (
     "Give WITH encryption_passphrase or encryption_key (txndb backup: --passphrase-file or --key-file)."
 )
+
+
+class OtherClusterKeyError(SqlError):
+    """A job cannot read another cluster's backup, because it has only the key that was derived for its own."""
 
 
 class Derivation(msgspec.Struct, frozen=True):
@@ -84,8 +88,6 @@ class Keyring:
     @classmethod
     def from_options(cls, options: Mapping[str, str | None]) -> Keyring:
         made, passphrase, key = cls(), options.get(PASSPHRASE_OPTION), options.get(KEY_OPTION)
-        if passphrase and key:
-            raise sql_error("42601", f"give {PASSPHRASE_OPTION} or {KEY_OPTION}, not both")
         if key and not re.fullmatch(r"[0-9a-fA-F]{64}", key):
             hint = "`openssl rand -hex 32` makes one."
             raise sql_error("22023", f"{KEY_OPTION} must be 64 hexadecimal digits", hint=hint)
@@ -113,6 +115,6 @@ class Keyring:
             raise sql_error("28000", f'backup "{name}" is encrypted, and needs its {secret}', hint=_HINT)
         if derivation not in self._keys:
             if self._secret is None:
-                raise sql_error("28P01", f'backup "{name}" was encrypted by another cluster')
+                raise OtherClusterKeyError("28P01", f'backup "{name}" was encrypted by another cluster')
             self._keys[derivation] = await run_blocking(partial(_derive, derivation, self._secret))
         return self._keys[derivation]

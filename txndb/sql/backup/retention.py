@@ -5,18 +5,24 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from txndb.sql.backup.archive import DONE, MANIFEST, STARTED, Archive, BadFileError, Manifest, name_prefix
+from txndb.sql.backup.encryption import OtherClusterKeyError
 
 _OWN_FILE: Final = re.compile(r"\d{6,}(-\d+)?\.data|\w+\.partial")
 
 
 def expired_backups(
-    backups: Sequence[Manifest], unreadable: Sequence[str], newest: Manifest, cutoff: int
+    backups: Sequence[Manifest],
+    unreadable: Sequence[str],
+    newest: Manifest,
+    cutoff: int,
+    in_use: Sequence[str] = (),
 ) -> list[Manifest]:
     """Choose the backups of the schedule of `newest` that are older than its last one before `cutoff`, and that no
-    other backup needs.
+    other backup needs. Those `in_use` stay too.
 
     A backup whose manifest is unreadable may be repaired, so the one before it, which is its likely base, stays."""
     by_name = {one.name: one for one in backups}
@@ -27,6 +33,7 @@ def expired_backups(
     }
     oldest_kept = max((at for at in own.values() if at <= min(cutoff, newest.at)), default=0)
     needed = [name for name in by_name if own.get(name, oldest_kept) >= oldest_kept]
+    needed += in_use
     needed += [max((name for name in by_name if name < bad), default="") for bad in unreadable]
     while needed:
         if (kept := by_name.pop(needed.pop(), None)) is not None:
@@ -35,20 +42,22 @@ def expired_backups(
 
 
 async def delete_expired(
-    archive: Archive, newest: Manifest, cutoff: int, fence: Callable[[], Awaitable[object]]
+    archive: Archive, newest: Manifest, cutoff: int, fence: Callable[[], Awaitable[Sequence[str]]]
 ) -> None:
     """Delete the expired backups and the files of the schedule's failed ones, but only after reading the whole chain
-    of `newest` back. `fence` raises once the job must stop."""
-    backups = [one async for one in archive.intact(await archive.names())]
-    expired = expired_backups(backups, list(archive.faults), newest, cutoff)
-    if expired:
+    of `newest` back. `fence` returns the backups that jobs are using, and raises once this job must stop."""
+    backups: list[Manifest] = []
+    for name in await archive.names():
+        with suppress(OtherClusterKeyError):  # such a backup cannot build on one of this cluster
+            backups += [one async for one in archive.intact([name])]
+    expired = partial(expired_backups, backups, list(archive.faults), newest, cutoff)
+    if expired(await fence()):
         await archive.verify_files(await archive.chain(newest))
-    for (
-        backup
-    ) in expired:  # increments go before their bases, and a manifest last, so a later run finds the rest
-        await fence()
-        await _delete_files(archive, backup.name)
-        await archive.location.delete(backup.name + MANIFEST)
+        # Increments go before their bases, and a manifest last, so that a later run finds the rest.
+        for backup in expired(await fence()):
+            await fence()
+            await _delete_files(archive, backup.name)
+            await archive.location.delete(backup.name + MANIFEST)
     for name in archive.unfinished:
         with suppress(BadFileError):
             if name < name_prefix(cutoff) and await archive.read(name + STARTED) == newest.started_text:

@@ -114,6 +114,8 @@ async def open_archive(session: Session, node: BackupStatement) -> Archive:
             raise sql_error("42601", f'option "{name}" {"needs a" if valued else "takes no"} value')
         if name == "detached" or (name in (PASSPHRASE_OPTION, KEY_OPTION) and node.verb == "BACKUP"):
             require_jobs(session, f'option "{name}"')
+    if sum(name in (PASSPHRASE_OPTION, KEY_OPTION) for name, _ in node.options) > 1:
+        raise sql_error("42601", f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
     if node.verb != "SHOW" and session.services.kv.version_in_use < Since.BACKUPS:
         raise sql_error("0A000", f"{node.verb} needs all members of the cluster to run this release")
     keyring = Keyring.from_options(dict(node.options))

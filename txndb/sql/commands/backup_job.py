@@ -31,7 +31,7 @@ from txndb.sql.commands.job_runner import (
     submit,
 )
 from txndb.sql.jobs.claims import Claim
-from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, state_key
+from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
 from txndb.sql.jobs.schedules import read_schedule
 from txndb.sql.session.block import reading
 from txndb.sql.session.services import SqlServices
@@ -194,13 +194,25 @@ async def _plan_scheduled(
     await claim.update(store)
 
 
+class _BackupUse(msgspec.Struct):
+    """The fields of any job's details that name a backup: the one that a restore reads, or an increment's base."""
+
+    backup: str = ""
+    plan: BackupPlan | None = None
+
+
 async def _apply_retention(services: SqlServices, archive: Archive, backup: Manifest, claim: Claim) -> None:
+    async def fence() -> list[str]:
+        await claim.fenced_timestamp()
+        uses = await read_active_details(services.kv.snapshot(), _BackupUse)
+        return [use.plan.manifest.base if use.plan else use.backup for use in uses]
+
     schedule = await read_schedule(services.kv.snapshot(), backup.schedule)
     if schedule is not None and schedule.retention_us:
         cutoff = make_timestamp(max(0, physical_us(Timestamp(backup.at)) - schedule.retention_us))
         archive.progress.phase = "verify"
         try:
-            await delete_expired(archive, backup, cutoff, claim.fenced_timestamp)
+            await delete_expired(archive, backup, cutoff, fence)
         except SqlError as error:
             error.message = f'backup "{backup.name}" is written, but old backups are kept: {error.message}'
             raise
@@ -232,6 +244,7 @@ class _BackupRun:
         try:
             saved = await claim.read_checkpoints(BackupCheckpoint) if claim else []
             await self._copy(copy, saved)
+            await self._archive.chain(backup)  # its base may have been deleted meanwhile
             if claim is not None and not self._no_hold:  # the job's own protected timestamp ends with it
                 await self._unless_disk_full(self._holds.add(hold))
             await writer.write_manifest()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import msgspec
@@ -63,6 +64,10 @@ def _check_options(node: CreateSchedule) -> dict[str, str]:
 
 def _retention_us(text: str) -> int:
     """Convert an interval. A month counts as 31 days, so that no backup goes earlier than was meant."""
+    if re.fullmatch(r"[\s\d.+]+m?\s*", text, re.IGNORECASE):  # an interval reads these as seconds and minutes
+        raise sql_error(
+            "22023", f'retention "{text}" needs a unit in full', hint="Write, for example, '30 days'."
+        )
     interval = parse_interval(text)
     total_us = (31 * interval.months + interval.days) * _DAY_US + interval.microseconds
     if not 0 < total_us <= _RETENTION_MAX_US:

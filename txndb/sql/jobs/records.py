@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -25,6 +25,8 @@ from txndb.sql.backup.protected_timestamps import job_hold_key
 from txndb.sql.catalog.store import JOBS, garbage_key, take_block
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
+
+T = TypeVar("T")
 
 ACTIVE_JOBS: Final = JOBS + b"\x01"
 SCHEDULES: Final = JOBS + b"\x02"
@@ -153,6 +155,15 @@ async def read_jobs(view: ReadView, now_us: int) -> list[JobRecord]:
         async for page in view.scan(prefix, prefix_end(prefix), reverse=True):
             found += [decode_job(row) for _, row in page]
     return [record for record in found if not _is_expired(record, now_us)]
+
+
+async def read_active_details(view: ReadView, kind: type[T]) -> list[T]:
+    """Read the details of all jobs that are running or paused."""
+    found: list[T] = []
+    async for page in view.scan(ACTIVE_JOBS, prefix_end(ACTIVE_JOBS)):
+        rows = await view.get([state_key(decode_job(row).id, DETAILS_SLOT) for _, row in page])
+        found += [msgspec.msgpack.decode(row, type=kind) for row in rows if row is not None]
+    return found
 
 
 def _is_expired(record: JobRecord, now_us: int) -> bool:
