@@ -59,3 +59,13 @@ def test_no_object_id_or_hidden_key_is_used_again():
     for key in (NEXT_ID_KEY, ROWID_KEY):
         lost, kept = (decode_counter(mvcc.get(world.node(n).engine, key)[0]) for n in (1, 3))
         assert kept > lost
+
+
+def test_control_characters_in_the_name_of_a_table_are_escaped():
+    world = PlaceWorld(3, 2)
+    world.sql('ALTER TABLE t RENAME TO "é\n\x1b[2J"')
+    world.wait(0.2)
+    world.pause(3)
+    node = world.node(3)
+    names = QuorumRecovery(node.env, node.engine, [1, 2]).table_names
+    assert list(names.values()) == ["defaultdb.public.é\\n\\x1b[2J"]

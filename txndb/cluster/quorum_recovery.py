@@ -108,15 +108,16 @@ class QuorumRecovery:
 
     @cached_property
     def table_names(self) -> dict[int, str]:
-        """The tables by id, as database.schema.table. It is empty if this store has no replica of the catalog."""
+        """Printable names of the tables by id, as database.schema.table. It is empty without the catalog."""
         rows = self._scan(descriptor_key(0), descriptor_key((1 << 64) - 1))
         found = {one.id: one for one in map(descriptors.decode_descriptor, rows)}
 
         def name_of(object_id: int) -> str:
-            return getattr(found.get(object_id), "name", "public")  # That schema may have no descriptor.
+            name = getattr(found.get(object_id), "name", "public")  # That schema may have no descriptor.
+            return name if name.isprintable() else repr(name)[1:-1]
 
         return {
-            one.id: f"{name_of(one.database_id)}.{name_of(one.schema_id)}.{one.name}"
+            one.id: f"{name_of(one.database_id)}.{name_of(one.schema_id)}.{name_of(one.id)}"
             for one in found.values()
             if isinstance(one, descriptors.TableDesc)
         }
