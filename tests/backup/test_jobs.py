@@ -366,6 +366,18 @@ def test_finished_jobs_are_deleted_after_their_time(monkeypatch):
     assert len(world.at(1, "BACKUP TABLE t INTO 'b'", "SHOW JOBS")) == 1
     world.wait(0.1)
     assert code(world, "SHOW JOB 1") == "42704"
+    world.wait(2)
+    assert code(world, "CREATE UNIQUE INDEX CONCURRENTLY ON t (v)") == "23505"
+    world.wait(0.1)
+    assert code(world, "SHOW JOB 2") == "42704"
+
+
+def test_a_job_stores_only_the_beginning_of_a_long_error():
+    world = filled()
+    world.at(1, "UPDATE t SET filler = repeat('x', 100000) WHERE k = 1")
+    assert code(world, "CREATE INDEX CONCURRENTLY ON t ((filler::int))") == "22P02"
+    (job,) = world.at(1, "SHOW JOBS")
+    assert job[4] == "failed" and job[10].startswith("invalid input syntax") and len(job[10]) <= 2000
 
 
 def test_before_the_cluster_version_of_jobs_statements_run_without_them():

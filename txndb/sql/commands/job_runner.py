@@ -33,6 +33,7 @@ from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     DETAILS_SLOT,
+    TEXT_CHARS_MAX,
     JobOwner,
     JobRecord,
     JobType,
@@ -53,7 +54,6 @@ from txndb.versions import Since
 RECORDING_S: Final = 2.0
 """How long a statement that fails or is canceled waits until its job's record says so."""
 _POLL_S: Final = 0.25
-_DESCRIPTION_CHARS: Final = 2000
 
 
 class LocationDetails(msgspec.Struct, kw_only=True):
@@ -103,7 +103,7 @@ async def new_record(services: SqlServices, kind: JobType, description: str, own
     return JobRecord(
         id=job_id,
         type=kind,
-        description=description[:_DESCRIPTION_CHARS],
+        description=description[:TEXT_CHARS_MAX],
         owner=owner,
         created_us=now_us,
         modified_us=now_us,
@@ -156,6 +156,7 @@ async def run_claimed(
         except ClaimLostError:
             return False
         services.statements.log(f"job {claim.id} has failed with {error.code}")
+        _prune_soon(services)
         raise
     except Exception as error:
         fault = InternalError(f"internal error: {type(error).__name__}")
@@ -167,8 +168,12 @@ async def run_claimed(
         ClaimLostError, TxndbError
     ):  # the work has ended the job, or the next run finds nothing left to do
         await claim.end()
-    services.host.spawn(prune_finished(services.kv, services.wall_us()), "pruning of finished jobs")
+    _prune_soon(services)
     return True
+
+
+def _prune_soon(services: SqlServices) -> None:
+    services.host.spawn(prune_finished(services.kv, services.wall_us()), "pruning of finished jobs")
 
 
 def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:

@@ -202,7 +202,7 @@ class Claim:
 
         def clear(_txn: Txn, record: JobRecord) -> None:
             record.node, record.expires_us = 0, 0
-            record.running_status = f"retrying after: {error.message}" if error else ""
+            record.running_status = f"retrying after: {JobError.of(error).message}" if error else ""
             if error:
                 record.expires_us = record.modified_us + min(RETRY_DELAY_MAX_US, 250_000 << self.run)
 

@@ -40,6 +40,8 @@ DETAILS_SLOT: Final = 1
 FIRST_CHECKPOINT_SLOT: Final = 2
 
 FINISHED_KEPT_US: Final = 14 * 24 * 3600 * 1_000_000
+TEXT_CHARS_MAX: Final = 2000
+"""The most that a record keeps of a statement or an error, because SHOW JOBS reads all records."""
 _PRUNED_MAX: Final = 100
 _OLDEST: Final = Timestamp(1)
 
@@ -68,7 +70,7 @@ class JobError(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, error: TxndbError) -> JobError:
-        return cls(error.code, error.message, error.detail, error.hint)
+        return cls(error.code, *(text[:TEXT_CHARS_MAX] for text in (error.message, error.detail, error.hint)))
 
     def to_error(self) -> SqlError:
         return sql_error(self.code, self.message, detail=self.detail, hint=self.hint)
