@@ -8,6 +8,7 @@ A statement that is marked as refused must be refused with 0A000 and a position.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -52,7 +53,8 @@ def _refused(outcomes: list[wire.Outcome]) -> bool:
 @pytest.mark.parametrize(("path", "name"), SECTIONS, ids=[f"{path.stem}-{name}" for path, name in SECTIONS])
 def test_section(path: Path, name: str, reference: wire.Client, ours: wire.Client) -> None:
     statements = dict(wire.read(path))[name]
-    expected, actual = wire.run_section(reference, statements), wire.run_section(ours, statements)
+    with ThreadPoolExecutor() as threads:
+        expected, actual = threads.map(wire.run_section, (reference, ours), (statements, statements))
     problems: list[str] = []
     for statement in statements:
         modes = [mode for mode in wire.MODES if (statement.line, mode) in expected]

@@ -106,6 +106,7 @@ def _unescape(data: str) -> str:
 
 _IN_PUBLIC = b"namespace = 'public'::regnamespace"
 _LEFT = {
+    b"SCHEMA": b"SELECT quote_ident(nspname) FROM pg_namespace WHERE nspname !~ '^(pg_|public$|information_schema$)'",
     b"SEQUENCE": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'S' AND rel" + _IN_PUBLIC,
     b"VIEW": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'v' AND rel" + _IN_PUBLIC,
     b"MATERIALIZED VIEW": b"SELECT quote_ident(matviewname) FROM pg_matviews WHERE schemaname = 'public'",
