@@ -32,6 +32,8 @@ class EngineStore:
         self._batches: list[WriteBatch] = []
         self._synced = 0
         self._open: CrashEngine | None = None
+        self.after_next_sync: Callable[[], None] | None = None
+        """This is called once, when the engine has next become durable."""
         self.fail_next_sync = False
         """A fault: the next sync fails, and nothing is known of what it covered (rule P1)."""
 
@@ -141,6 +143,9 @@ class CrashEngine:
             raise StoreError("the engine cannot sync its log") from error
         self._store.mark_synced()
         self._written_since_sync = False
+        if (then := self._store.after_next_sync) is not None:
+            self._store.after_next_sync = None
+            then()
 
     def checkpoint(self, path: str) -> None:
         self._engine.checkpoint(path)

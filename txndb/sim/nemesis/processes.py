@@ -13,7 +13,7 @@ from txndb.sim.nemesis.scene import Scene
 
 _LOOK_S: Final = 0.005
 _LOOKS_MAX: Final = 600
-_INSTALL_US: Final = 5_000_000
+_INSTALL_US: Final = 10_000_000
 """How long to wait for a snapshot."""
 _INSTALL_OPERATIONS: Final = 4
 """The approximate number of log disk operations between a snapshot's arrival and its installation."""
@@ -117,13 +117,27 @@ async def power_in_io(scene: Scene) -> None:
         await _power_lost_within(scene, scene.any_host(), 30)
 
 
-async def _power_lost_within(scene: Scene, host: SimHost, operations: int) -> None:
-    """Lose power during one of the next `operations` operations of the log's disk."""
-    host.disk.crash_at_operation = host.disk.operations + 1 + scene.rng.randrange(operations)
-    for _ in range(100):
-        await scene.wait(50_000)
-        if not host.alive:
-            break
+async def _power_lost_within(
+    scene: Scene, host: SimHost, operations: int, *, after_sync: bool = False
+) -> None:
+    """Lose power during one of the next `operations` operations of the log's disk. With `after_sync`, they are counted
+    from the engine's next sync."""
+    count = 1 + scene.rng.randrange(operations)
+
+    def arm() -> None:
+        host.disk.crash_at_operation = host.disk.operations + count
+
+    if after_sync:
+        host.store.after_next_sync = arm
+    else:
+        arm()
+    try:
+        for _ in range(100):
+            await scene.wait(50_000)
+            if not host.alive:
+                break
+    finally:
+        host.store.after_next_sync = None
     await scene.lasts()
     scene.start(host)
 
@@ -144,7 +158,11 @@ async def power_torn(scene: Scene) -> None:
 async def power_in_install(scene: Scene) -> None:
     """Isolate a machine until the others have truncated the entries that it needs. The next node to receive a snapshot
     loses power while installing it, so its engine may hold the snapshot while its log is still old (rule P4)."""
-    await links.cut_off(scene, scene.any_host())
+    await asyncio.gather(links.cut_off(scene, scene.any_host()), _power_lost_at_next_install(scene))
+
+
+async def _power_lost_at_next_install(scene: Scene) -> None:
+    """Wait for any node's snapshot, since other faults cause them too."""
     end_us = scene.loop.now_us + _INSTALL_US
     while scene.loop.now_us < end_us:
         await scene.hosts[0].shared.moments.snapshot.wait((end_us - scene.loop.now_us) / 1e6)
@@ -152,7 +170,10 @@ async def power_in_install(scene: Scene) -> None:
             installs = host.alive and host.core is not None and host.core.installs()
             if installs and not host.disk.crash_at_operation:
                 scene.note(f"n{host.machine} installs a snapshot, and is about to lose power")
-                await _power_lost_within(scene, host, _INSTALL_OPERATIONS)
+                if scene.rng.random() < 0.5:
+                    await _power_lost_within(scene, host, _INSTALL_OPERATIONS)
+                else:
+                    await _power_lost_within(scene, host, 1, after_sync=True)
                 return
 
 
