@@ -140,8 +140,9 @@ class Job:
             del self.start
 
 
-class _Wakeup(asyncio.Future[None]):
-    """A future that resumes its task at once, so that the scheduler knows a step's time before it chooses the next."""
+class Wakeup(asyncio.Future[None]):
+    """A future that can resume its task at once, from a callback of the loop. The scheduler thus knows a step's time
+    before it chooses the next, and a connection starts a statement in the turn in which it arrives."""
 
     def add_done_callback(self, fn: Callable[[Any], object], /, *, context: Context | None = None) -> None:
         assert context is not None
@@ -251,7 +252,7 @@ class Scheduler:
 
     @coroutine
     def _wait(self, job: Job) -> Generator[Any, None, None]:
-        wakeup = _Wakeup()
+        wakeup = Wakeup()
         self.enqueue(job, wakeup.resume_task)
         try:
             yield from wakeup

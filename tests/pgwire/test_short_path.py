@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import random
+import sys
+import traceback
 from contextlib import ExitStack
 
 import pytest
@@ -10,6 +13,9 @@ import pytest
 from txndb.pgwire import frontend
 from txndb.server.embedded import open_embedded
 from txndb.server.pg.shortpath import ShortPath
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.session.batching.member import Member
+from txndb.sql.session.queries.portals import Portal
 
 SYNC = b"S\0\0\0\4"
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);
@@ -148,6 +154,44 @@ def test_random_transaction_blocks_get_the_same_answers(pair, monkeypatch):
     everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
     assert short.ask(everything) == ordinary.ask(everything)
     assert len(described) > 150
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+def test_a_cached_statement_starts_in_the_sockets_callback_without_a_portal_or_context(
+    pair, monkeypatch, in_block
+):
+    _, _, (client, _) = pair
+    requests = [
+        frontend.bind("", f"s{at}", params) + frontend.execute("") + SYNC
+        for at, params in ((0, [b"1"]), (9, [b"1", b"0"]))
+    ]
+    client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), *requests)
+    if in_block:
+        client.ask(frontend.query("BEGIN"))
+    made, callers, reuse = [], [], ExecContext.reuse
+
+    def record_callers(*args):
+        callers.append({frame.f_code.co_name for frame, _ in traceback.walk_stack(sys._getframe())})
+        return reuse(*args)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ExecContext, "reuse", record_callers)
+        for kind in (ExecContext, Portal):
+            patch.setattr(kind, "__init__", lambda self, *_: made.append(self))
+        for request in requests * 5:
+            assert b"C" in dict(client.ask(request)[0])
+    assert not made
+    # On a busy machine, admission control may put some of them off to a later turn.
+    assert any("data_received" in names for names in callers)
+
+
+def test_an_idle_session_does_not_keep_its_last_result(pair):
+    _, _, (client, _) = pair
+    query = frontend.query("SELECT repeat(name, 1000003) FROM t WHERE k = 1")
+    client.ask(frontend.query("INSERT INTO t (k, name) VALUES (1, 'x')"), query, query)
+    client.ask(SYNC)
+    gc.collect()
+    assert not [one for one in gc.get_objects() if type(one) is Member and "repeat" in one.source.text]
 
 
 @pytest.mark.parametrize("in_block", [False, True])

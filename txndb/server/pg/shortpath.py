@@ -4,8 +4,8 @@ An autocommit statement by key goes from the socket's callback into a batch (`sq
 callback answers it. Its messages stay in the queue until it has an outcome. If it has to run alone, the task handles
 them.
 
-A statement of a transaction block runs in the connection's task, where a cancel or a timeout can reach it. Neither kind
-needs a portal.
+A statement of a transaction block runs in the connection's task, where a cancel or a timeout can reach it. The socket's
+callback resumes that task directly. Neither kind needs a portal.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol, cast
 from txndb import silence
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
+from txndb.scheduler import Wakeup
 from txndb.server.pg.clienttext import request_transcoder, transcode_responses, transcoding_for
 from txndb.server.pg.contract import WireTimeout
 from txndb.sql.types.encodings import Encoding
@@ -72,7 +73,7 @@ class PgStream(asyncio.Protocol):
         """The responses that are not sent yet."""
         self._complete_at = -1
         self._transport: asyncio.Transport | None = None
-        self._waiter: asyncio.Future[None] | None = None
+        self._waiter: Wakeup | None = None
         self._drained: asyncio.Future[None] | None = None
         self._reading_paused = False
         self.writing_paused = False
@@ -130,7 +131,7 @@ class PgStream(asyncio.Protocol):
             and waiter is not None
             and not (self.is_held or waiter.done() or self._consumer.take_messages())
         ):
-            waiter.set_result(None)
+            waiter.resume_task()
 
     def release(self, handled: int) -> None:
         """End a hold, in which this many messages were handled. Wake the consumer if it has anything to do."""
@@ -212,14 +213,14 @@ class PgStream(asyncio.Protocol):
             assert self._transport is not None
             self._transport.resume_reading()
         self._consumer.before_wait()
-        self._waiter = asyncio.get_running_loop().create_future()
+        self._waiter = Wakeup()
         await self._waiter
         self._waiter = None
 
     async def wait_for_release(self) -> None:
         """Wait for the end of a hold."""
         self._awaits_release = True
-        self._waiter = asyncio.get_running_loop().create_future()
+        self._waiter = Wakeup()
         await self._waiter
         self._waiter = None
 

@@ -33,7 +33,7 @@ class RowChanges(NamedTuple):
     """For a partition: the id of the ancestor at which foreign key checks stop, because another entry covers it."""
 
 
-_NOTHING_DEFERRED = Deferred()
+NOTHING_DEFERRED = Deferred()
 
 
 class RowCounter(Protocol):
@@ -95,7 +95,7 @@ class ExecContext:
         catalog: Catalog,
         txn: Txn | None = None,
         budget: Budget | None = None,
-        deferred: Deferred = _NOTHING_DEFERRED,
+        deferred: Deferred = NOTHING_DEFERRED,
     ) -> None:
         self.budget = budget
         self.view = view
@@ -115,6 +115,19 @@ class ExecContext:
         """The queue of row changes to check at the end of the statement (`constraint_queue`)."""
         self.deferred = deferred
         """The transaction's deferred checks."""
+
+    def reuse(self, view: ReadView, catalog: Catalog, txn: Txn | None, deferred: Deferred) -> ExecContext:
+        """Prepare for another plan that `is_by_key`. Such plans have no CTEs, triggers or streams, so they leave no
+        other state behind."""
+        self.view, self.catalog, self.txn, self.deferred = view, catalog, txn, deferred
+        self.changed = self.work.usage = None
+        self.held = self.work.rows = 0
+        return self
+
+    def clear(self) -> None:
+        """Drop the references to the last statement's transaction, parameters and rows."""
+        self.view = self.txn = self.work.block = self.changed = None  # type: ignore[assignment]
+        self.params, self.deferred = (), NOTHING_DEFERRED
 
     def holding(self) -> MemoryAccount:
         """Return a context manager that counts an operator's rows against the memory budget."""

@@ -29,6 +29,7 @@ from txndb.sql.catalog.readset import LookupKey, older_spelling
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
+from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
@@ -188,6 +189,10 @@ class Block:
         """Whether any statement was bound in the transaction. Every read or write gets the catalog first, so no code
         path has to set a flag."""
         return self.catalog is not None
+
+    def statement_view(self) -> ReadView:
+        """Return the view for a new statement."""
+        return StatementView(self.txn) if self.reads_committed and self.txn is not None else self.view
 
     def set_isolation(self, level: str) -> None:
         """Set the isolation level. Raise 25001 where PostgreSQL refuses the change."""

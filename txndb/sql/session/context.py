@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, cast
 
 from txndb.ids import physical_us
 from txndb.scheduler import Job
@@ -22,8 +22,7 @@ from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
-from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.read_committed import StatementView
+from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
@@ -81,6 +80,8 @@ class SessionContext:
         self.may_batch = False
         """Whether the settings allow autocommit statements to join batches."""
         self._tracking = self.functions.catalog
+        self._by_key = ExecContext(cast(Any, None), (), self.env, self._tracking, budget=services.budget)
+        """The execution context that all top-level statements by key use in turn."""
         self.settings_version = 0
         """This rises whenever a setting changes."""
         self.take_settings()
@@ -128,8 +129,10 @@ class SessionContext:
         self.info.application_name = settings.get("application_name")
         self.env.schema = next(iter(self.info.search_path), "")
 
-    def exec_context(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
-        """Build the execution context for a statement in `block`."""
+    def exec_context(
+        self, block: Block, catalog: Catalog, params: Sequence[Any], *, is_by_key: bool = False
+    ) -> ExecContext:
+        """Return the execution context for a statement in `block`."""
         env = self.env
         self.info.running = block
         if env.routines is not None and routines_of(env).call_stack.places:
@@ -153,10 +156,14 @@ class SessionContext:
             env.txn_time_us = block.time_us
         else:
             env.txn_time_us = now
-        return self._new(block, tracking, params)
+        if not (is_by_key and self.may_batch):
+            return self._new(block, tracking, params)
+        x = self._by_key.reuse(block.statement_view(), tracking, block.txn, block.deferred)
+        x.params, x.work.block = params, block
+        return x
 
     def batch_context(self, member: Any, catalog: Catalog) -> ExecContext:
-        """Build the execution context of a statement that has no batch yet. The member stands for its transaction."""
+        """Return the execution context of a statement that has no batch yet. The member stands for its transaction."""
         env, tracking = self.env, self._tracking
         if tracking.stamp is catalog.stamp:
             tracking.noted = set()
@@ -166,7 +173,7 @@ class SessionContext:
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
         self.sequences.record()
-        x = ExecContext(member, (), env, tracking, member, self.services.budget)
+        x = self._by_key.reuse(member, tracking, member, NOTHING_DEFERRED)
         x.work.block = member
         return x
 
@@ -178,10 +185,9 @@ class SessionContext:
             noted |= tracking.noted
         tracking.noted, self.info.running = noted, block
 
-    def count_statement(
-        self, text: str, plan: Plan | None, spent_us: int, *, failed: bool
-    ) -> StatementCounts:
+    def end_statement(self, text: str, plan: Plan | None, spent_us: int, *, failed: bool) -> StatementCounts:
         """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
+        self._by_key.clear()  # An idle session must not keep its last rows in memory.
         info, statements = self.info, self.services.statements
         return statements.count(
             info.role_id, info.database_id, text, plan, spent_us * (spent_us > 0), failed=failed
@@ -196,7 +202,7 @@ class SessionContext:
         return x
 
     def _new(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:
-        view = StatementView(block.txn) if block.reads_committed and block.txn is not None else block.view
+        view = block.statement_view()
         x = ExecContext(view, params, self.env, tracking, block.txn, self.services.budget, block.deferred)
         x.work.block = block
         return x

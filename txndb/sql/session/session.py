@@ -291,7 +291,7 @@ class Session:
 
     def _count(self, source: Source, began_us: int, result: Result | None) -> None:
         """Record a statement in the node's statistics. It has no result if it failed."""
-        counts = self.context.count_statement(
+        counts = self.context.end_statement(
             source.text, source.plan, self.services.wall_us() - began_us, failed=result is None
         )
         if result is None:

@@ -131,12 +131,12 @@ class Submitter:
         if error is None:
             assert member.result is not None
             count, rows = member.result
-            context.count_statement(source.text, found.plan, spent_us, failed=False).rows += count
+            context.end_statement(source.text, found.plan, spent_us, failed=False).rows += count
             self._on_done(
                 Result(command_tag(found.kind, count), source.described_columns or found.infos, rows)
             )
             return
-        context.count_statement(source.text, found.plan, spent_us, failed=True)
+        context.end_statement(source.text, found.plan, spent_us, failed=True)
         if isinstance(error, TxndbError):
             self._planner.locate(source, error)
             context.identity.withhold(error)
