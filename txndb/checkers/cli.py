@@ -95,9 +95,14 @@ def _plot(context: click.Context, parameter: click.Parameter, value: Path | None
 @click.command("check", cls=_Command)
 @click.argument("history", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.option(
-    "--model", type=click.Choice((*MODELS, *ALIASES)), required=True, help="What the history is of."
+    "--model",
+    type=click.Choice((*MODELS, *ALIASES)),
+    required=True,
+    help="The model to check against. They are listed below.",
 )
-@click.option("--json", "as_json", is_flag=True, help="One JSON object: valid, anomalies, weakest_level, …")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON object: valid, anomalies, weakest_level, …"
+)
 @click.option(
     "--plot",
     "plot_to",
@@ -106,36 +111,54 @@ def _plot(context: click.Context, parameter: click.Parameter, value: Path | None
     help="Draw what was found: cycles as SVG or DOT, by the file's suffix; operations in time as SVG.",
 )
 @click.option(
-    "--level", default="serializable", callback=_level, help="append, rw: the isolation level to judge by."
+    "--level", default="serializable", callback=_level, help="append, rw: the isolation level to check."
 )
 @click.option("--sequential-keys", is_flag=True, help="rw: each process sees each key move forward only.")
 @click.option("--linearizable-keys", is_flag=True, help="rw: each key by itself is linearizable.")
 @click.option(
-    "--initial", callback=_json, metavar="JSON", help="First value of registers, counters, strings."
+    "--initial", callback=_json, metavar="JSON", help="The initial value of registers, counters and strings."
 )
-@click.option("--total", type=int, help="bank: the sum of all balances; the first read's if not given.")
-@click.option("--accounts", callback=_names, metavar="N|A,B,…", help="bank: the accounts there are.")
+@click.option(
+    "--total", type=int, help="bank: the sum of all balances. The default is that of the first read."
+)
+@click.option(
+    "--accounts", callback=_names, metavar="N|A,B,…", help="bank: the number of accounts, or their names."
+)
 @click.option("--negative-balances", is_flag=True, help="bank: balances may be below zero.")
-@click.option("--keys", type=click.IntRange(1), help="cycle: keys of the ring; those read if not given.")
+@click.option(
+    "--keys",
+    type=click.IntRange(1),
+    help="cycle: the number of keys in the ring. The default is the number read.",
+)
 @click.option(
     "--null-reads",
     type=click.Choice(("value", "unknown")),
-    help="Registers: whether a read of null saw no value, or says nothing.",
+    help="Registers: whether a read of null saw an empty register, or has an unknown result.",
 )
-@click.option("--allow-stale", is_flag=True, help="set-full: elements may show late, if they show.")
-@click.option("--bounds-only", is_flag=True, help="counter: each read for itself, not all in one order.")
+@click.option(
+    "--allow-stale", is_flag=True, help="set-full: allow elements to appear late, provided that they appear."
+)
+@click.option(
+    "--bounds-only",
+    is_flag=True,
+    help="counter: check only the bounds of each read, not the order of all reads.",
+)
 @click.option("--gapless", is_flag=True, help="monotonic: each number is one more than the one before.")
 @click.option(
     "--keyed/--not-keyed",
     "keyed",
     default=None,
-    help="Whether values are [key, value], of independent objects; found out if not given.",
+    help="Whether values are [key, value] pairs of independent objects. By default this is detected.",
 )
 @click.option(
-    "--steps", type=click.IntRange(1), default=STEPS_MAX, show_default=True, help="Bound of a search."
+    "--steps",
+    type=click.IntRange(1),
+    default=STEPS_MAX,
+    show_default=True,
+    help="The most steps that a search may take.",
 )
 def command(history: str, model: str, as_json: bool, plot_to: Path | None, **options: Any) -> NoReturn:
-    """Judge a recorded HISTORY (JSON lines; - is standard input) under a model of what should have happened."""
+    """Check a recorded HISTORY (JSON lines; - is standard input) against a consistency model."""
     name = "standard input" if history == "-" else history
     try:
         with click.open_file(history, "rb") as file:

@@ -20,7 +20,7 @@ COMMANDS: Final[Commands] = {
     "demo": (
         "txndb.tools.cli",
         "demo",
-        "A three-node cluster on this machine that loses its leader under load.",
+        "Watch a local cluster lose its leader under load.",
     ),
     "bench": ("txndb.tools.cli", "bench", "Measure a workload against any PostgreSQL URL."),
 }
@@ -44,58 +44,94 @@ def require_node_platform() -> None:
 
 
 @click.command()
-@click.option("--data", "data_dir", type=click.Path(path_type=Path, file_okay=False), help="Data directory.")
 @click.option(
-    "--sql", metavar="ADDR", help="Where SQL clients connect.  [default: 127.0.0.1:7432, or a free port]"
+    "--data", "data_dir", type=click.Path(path_type=Path, file_okay=False), help="The node's data directory."
 )
 @click.option(
-    "--rpc", metavar="ADDR", help="Where other nodes connect.  [default: 127.0.0.1:7433, or a free port]"
+    "--sql", metavar="ADDR", help="The address for SQL clients.  [default: 127.0.0.1:7432, or a free port]"
 )
 @click.option(
-    "--http", metavar="ADDR", help="Console, /healthz, /metrics.  [default: 127.0.0.1:7480, or a free port]"
+    "--rpc", metavar="ADDR", help="The address for other nodes.  [default: 127.0.0.1:7433, or a free port]"
+)
+@click.option(
+    "--http",
+    metavar="ADDR",
+    help="The address of the console, /healthz and /metrics.  [default: 127.0.0.1:7480, or a free port]",
 )
 @click.option("--advertise", metavar="HOST[:PORT]", help="The --rpc address as other nodes reach it.")
 @click.option("--join", default="", metavar="ADDR,…", help="Join the cluster these nodes belong to.")
 @click.option(
-    "--init", is_flag=True, help="On one node only: found the cluster if no node of --join is in one yet."
+    "--init",
+    is_flag=True,
+    help="Create the cluster if no node of --join is in one yet. Give this to one node only.",
 )
 @click.option(
-    "--locality", default="", metavar="K=V,…", help="Where this node is, outermost first: region=eu,zone=a."
+    "--locality",
+    default="",
+    metavar="K=V,…",
+    help="The node's location, from the widest level down, such as region=eu,zone=a.",
 )
 @click.option(
-    "--certs", type=click.Path(path_type=Path), metavar="DIR", help="Secure the node: see txndb cert."
+    "--certs",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Use TLS and require logins, with the files from `txndb cert node`.",
 )
 @click.option(
-    "--hba", type=click.Path(path_type=Path), metavar="FILE", help="Who logs in how, as in pg_hba.conf."
+    "--hba",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Authentication rules, in the format of pg_hba.conf.",
 )
 @click.option("--insecure", is_flag=True, help="Allow listeners that other machines can reach, without TLS.")
 @click.option(
-    "--clock", default="auto", show_default=True, metavar="SOURCE", help="auto, kernel or fixed:MICROSECONDS."
+    "--clock",
+    default="auto",
+    show_default=True,
+    metavar="SOURCE",
+    help="The source of the clock's error bound: auto, kernel or fixed:MICROSECONDS.",
 )
 @click.option("--store", type=click.Choice(["rocksdb", "memory"]), default="rocksdb", show_default=True)
-@click.option("--cache", metavar="SIZE", help="RocksDB's block cache.  [default: 1/8 of a core's memory]")
 @click.option(
-    "--ready-file", type=click.Path(path_type=Path, dir_okay=False), help="Write the addresses here as JSON."
+    "--cache", metavar="SIZE", help="The size of RocksDB's block cache.  [default: 1/8 of a core's memory]"
 )
 @click.option(
-    "--drain-seconds", default=10.0, show_default=True, help="How long a stop waits for transactions."
+    "--ready-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Write the node's addresses to this file as JSON when it is ready.",
 )
 @click.option(
-    "--limit", "limits", multiple=True, metavar="NAME=VALUE", help="A bound of this node: lock_wait=30s."
+    "--drain-seconds",
+    default=10.0,
+    show_default=True,
+    help="How long a shutdown waits for open transactions.",
 )
 @click.option(
-    "--set", "settings", multiple=True, metavar="PARAMETER=VALUE", help="A session parameter's default."
+    "--limit",
+    "limits",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Change a limit of this node, such as lock_wait=30s.",
+)
+@click.option(
+    "--set",
+    "settings",
+    multiple=True,
+    metavar="PARAMETER=VALUE",
+    help="Set the default of a session parameter.",
 )
 @click.option(
     "--processes",
     default="1",
     show_default=True,
     metavar="N|auto",
-    help="Nodes to run, to use several cores.",
+    help="Run this many node processes, to use several cores.",
 )
 @click.option("--stop-with-stdin", is_flag=True, help="Stop when standard input ends.")
 @click.option(
-    "--hold-version", type=click.IntRange(1), help="Keep the cluster at this version, for the way back."
+    "--hold-version",
+    type=click.IntRange(1),
+    help="Keep the cluster at this version, so that an upgrade can be rolled back.",
 )
 def start(
     data_dir: Path | None,
@@ -110,7 +146,7 @@ def start(
     processes: str,
     **as_given: Any,
 ) -> None:
-    """Run a node. The first one, without --join, founds a new cluster."""
+    """Run a node. The first one, started without --join, creates a new cluster."""
     require_node_platform()
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError

@@ -28,11 +28,13 @@ _PROGRESS: Final = """SELECT phase, backup_streamed, backup_total, tablespaces_s
 _location = click.argument(
     "location", callback=lambda _c, _p, given: given if "://" in given else os.path.abspath(given)
 )
-_url = click.option("--url", help="The cluster, as for `txndb sql`.")
+_url = click.option("--url", help="The cluster's URL, as for `txndb sql`.")
 _databases = click.option(
-    "--database", "databases", multiple=True, help="Only this database; may be repeated."
+    "--database", "databases", multiple=True, help="Include only this database. The option may be repeated."
 )
-_tables = click.option("--table", "tables", multiple=True, help="Only this [schema.]table; may be repeated.")
+_tables = click.option(
+    "--table", "tables", multiple=True, help="Include only this [schema.]table. The option may be repeated."
+)
 _detached = click.option("--detached", is_flag=True, help="Print the job's id, and do not wait for it.")
 
 
@@ -130,9 +132,13 @@ def command() -> None:
 @_url
 @_databases
 @_tables
-@click.option("--incremental", is_flag=True, help="Only what has changed since the latest backup there.")
-@click.option("--no-hold", is_flag=True, help="No increment will follow: keep no old versions for one.")
-@click.option("--allow-other-cluster", is_flag=True, help="Write behind the backups of another cluster.")
+@click.option(
+    "--incremental", is_flag=True, help="Back up only the changes since the latest backup at LOCATION."
+)
+@click.option("--no-hold", is_flag=True, help="Do not keep old row versions for a later incremental backup.")
+@click.option(
+    "--allow-other-cluster", is_flag=True, help="Allow a LOCATION that holds backups of another cluster."
+)
 @_detached
 @_encryption
 def create(
@@ -157,13 +163,17 @@ def create(
 @_url
 @_databases
 @_tables
-@click.option("--at", metavar="TIME", help="The state at this time, not the latest.")
-@click.option("--into", metavar="DATABASE", help="The database's new name, or where the tables go.")
+@click.option("--at", metavar="TIME", help="Restore the state at this time instead of the latest.")
+@click.option(
+    "--into",
+    metavar="DATABASE",
+    help="The new name of the database, or the database that receives the tables.",
+)
 @click.option(
     "--skip-missing-foreign-keys",
     "skip",
     is_flag=True,
-    help="Leave out keys to tables that are not restored.",
+    help="Omit foreign keys to tables that are not restored.",
 )
 @_detached
 @_encryption
@@ -178,7 +188,7 @@ def restore(
     detached: bool,
     secret: list[str],
 ) -> None:
-    """Restore all that a backup has, or part of it. Nothing is overwritten."""
+    """Restore all or part of a backup. Nothing is overwritten."""
     if into and not (databases or tables):
         raise click.UsageError("--into needs --database or --table.")
     options = ["skip_missing_foreign_keys"] * skip + ["detached"] * detached + secret

@@ -15,7 +15,7 @@ from txndb.versions import RELEASE
 _COMMANDS: Final[Commands] = {
     "start": SERVER["start"],
     "demo": SERVER["demo"],
-    "sql": ("txndb.shell.main", "command", "SQL shell."),
+    "sql": ("txndb.shell.main", "command", "Open the SQL shell."),
     "backup": ("txndb.shell.backup", "command", "Take, list, verify and restore backups."),
     "node": ("txndb.shell.nodes", "command", "List, drain and remove the nodes of a cluster."),
     "cert": ("txndb.tls.cli", "command", "Make certificates for nodes and clients."),
@@ -24,9 +24,9 @@ _COMMANDS: Final[Commands] = {
     "jepsen": (
         "txndb.testing.jepsen.cli",
         "command",
-        "Real nodes under real faults, judged by the checkers.",
+        "Test real node processes under injected faults.",
     ),
-    "check": ("txndb.checkers.cli", "check", "Judge a recorded history of operations."),
+    "check": ("txndb.checkers.cli", "check", "Check a recorded history of operations."),
 }
 
 

@@ -22,8 +22,8 @@ _STALLED_S: Final = 30.0
 _INTERRUPTED: Final = 130
 
 _node = click.argument("node", metavar="ID", type=click.IntRange(1, (1 << 31) - 1))
-_url = click.option("--url", help="Any node of the cluster, as for `txndb sql`.")
-_no_wait = click.option("--no-wait", is_flag=True, help="Only begin; the cluster goes on by itself.")
+_url = click.option("--url", help="The URL of any node, as for `txndb sql`.")
+_no_wait = click.option("--no-wait", is_flag=True, help="Return at once. The cluster continues the work.")
 
 
 class NodeRow(NamedTuple):
@@ -89,9 +89,9 @@ def command() -> None:
 
 @command.command()
 @_url
-@click.option("--json", "as_json", is_flag=True, help="A list of objects instead of a table.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 def ls(url: str | None, as_json: bool) -> None:
-    """Show the nodes, and how much each holds."""
+    """Show each node's state, replicas and leases."""
     with _cluster(url) as conn:
         members = _members(conn)
     if as_json:
@@ -123,7 +123,7 @@ def drain(node: int, url: str | None, no_wait: bool) -> None:
 @_url
 @_no_wait
 def decommission(node: int, url: str | None, no_wait: bool) -> None:
-    """Move a node's replicas away and remove it for good. It may be dead already."""
+    """Move a node's replicas away and remove it permanently. It may be dead already."""
 
     def is_over(member: NodeRow) -> bool:
         last = "stopping" if member.is_gateway else "decommissioned"  # A node cannot report its own end.
@@ -138,7 +138,7 @@ def decommission(node: int, url: str | None, no_wait: bool) -> None:
 @_node
 @_url
 def recommission(node: int, url: str | None) -> None:
-    """Call back a node that is drained, or not yet decommissioned."""
+    """Return a drained or decommissioning node to service."""
     with _cluster(url) as conn:
         conn.execute(f"ALTER NODE {node} RECOMMISSION")
     click.echo(f"node {node} is active")

@@ -38,7 +38,7 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
     "--data",
     required=True,
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="A stopped node's.",
+    help="The data directory of a surviving node, which must be stopped.",
 )
 @click.option(
     "--lost",
@@ -46,7 +46,7 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
     multiple=True,
     callback=_numbers,
     metavar="IDS",
-    help="The nodes that are gone for good.",
+    help="The nodes that are permanently lost.",
 )
 @click.option(
     "--range",
@@ -54,11 +54,11 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
     multiple=True,
     callback=_numbers,
     metavar="IDS",
-    help="Only these, whoever else has them.",
+    help="Recover only these ranges, even if another surviving node has replicas of them.",
 )
-@click.option("--yes", is_flag=True, help="Do it; without, only say what would be done.")
+@click.option("--yes", is_flag=True, help="Apply the changes. Without this option, they are only listed.")
 def recover(data: Path, lost: list[int], chosen: list[int], yes: bool) -> None:
-    """Recover ranges that have lost their quorum for good. Commits may be missing afterwards."""
+    """Recover ranges that have lost their quorum permanently. Commits may be missing afterwards."""
     require_node_platform()
     try:
         asyncio.run(_run(data, [NodeId(one) for one in lost], chosen, yes))

@@ -41,36 +41,47 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
 
 
 @click.command("sim")
-@click.option("--seed", type=int, default=1, show_default=True, help="The run to make.")
+@click.option("--seed", type=int, default=1, show_default=True, help="The seed to run.")
 @click.option("--seeds", callback=_seeds, metavar="A-B", help="Run all seeds from A to B instead.")
 @click.option(
     "--replay",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Repeat the run of a replay file instead.",
 )
-@click.option("--nodes", type=click.IntRange(NODES_MIN, NODES_MAX), help="Nodes; drawn if not given.")
 @click.option(
-    "--workload", type=click.Choice((*WORKLOADS, *SQL_WORKLOADS)), help="Traffic; drawn if not given."
+    "--nodes",
+    type=click.IntRange(NODES_MIN, NODES_MAX),
+    help="The number of nodes. By default the seed chooses.",
+)
+@click.option(
+    "--workload",
+    type=click.Choice((*WORKLOADS, *SQL_WORKLOADS)),
+    help="The workload. By default the seed chooses.",
 )
 @click.option("--faults", default="all", callback=_faults, help=f"none, all, or some of {','.join(FAULTS)}.")
-@click.option("--seconds", type=click.FloatRange(min=0.1), default=10.0, help="Virtual seconds under faults.")
+@click.option(
+    "--seconds",
+    type=click.FloatRange(min=0.1),
+    default=10.0,
+    help="How long faults are injected, in virtual seconds.",
+)
 @click.option(
     "--canary",
     multiple=True,
     metavar="RULE",
     callback=lambda context, parameter, rules: must_be_known(rules),
-    help="Switch a known bug on; the run should fail.",
+    help="Inject a bug that breaks this rule. The run should then fail.",
 )
-@click.option("--jobs", type=click.IntRange(1), default=1, help="Seeds to run at the same time.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object per seed.")
+@click.option("--jobs", type=click.IntRange(1), default=1, help="The number of seeds to run in parallel.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each seed.")
 @click.option(
     "--trace",
     is_flag=False,
     flag_value="-",
     metavar="[FILE]",
-    help="Print the story of the run; or draw its timeline into an HTML file.",
+    help="Print the run's events, or draw its timeline into an HTML file.",
 )
-@click.option("--pdb", "debug", is_flag=True, help="Stop the world at a violation, in the debugger.")
+@click.option("--pdb", "debug", is_flag=True, help="Enter the debugger at the first violation.")
 @click.option("--shrink", is_flag=True, help="Make a failing run smaller before it is shown and saved.")
 @click.option(
     "--save",

@@ -19,10 +19,19 @@ from txndb.tls.text import FileError
 _DIRECTORY: Final = click.Path(path_type=Path, file_okay=False)
 _DAYS: Final = click.IntRange(1, 36500)
 _ca = click.option(
-    "--ca", "home", type=_DIRECTORY, default="ca", show_default=True, help="The authority's directory."
+    "--ca",
+    "home",
+    type=_DIRECTORY,
+    default="ca",
+    show_default=True,
+    help="The certificate authority's directory.",
 )
-_out = click.option("--out", type=_DIRECTORY, default="certs", show_default=True, help="Where the files go.")
-_days = click.option("--days", type=_DAYS, default=730, show_default=True, help="How long it is valid.")
+_out = click.option(
+    "--out", type=_DIRECTORY, default="certs", show_default=True, help="The output directory."
+)
+_days = click.option(
+    "--days", type=_DAYS, default=730, show_default=True, help="How long the certificate is valid."
+)
 _renew = click.option("--renew", is_flag=True, help="Replace the certificate and the key that are there.")
 
 
@@ -66,14 +75,16 @@ def _write_certificate(authority: CertificateChain, files: dict[str, bytes], out
 
 @click.group("cert")
 def command() -> None:
-    """Make an authority, and certificates for nodes and clients."""
+    """Make a certificate authority, and certificates for nodes and clients."""
 
 
 @command.command()
 @_ca
-@click.option("--days", type=_DAYS, default=3650, show_default=True, help="How long it is valid.")
+@click.option(
+    "--days", type=_DAYS, default=3650, show_default=True, help="How long the certificate is valid."
+)
 def ca(home: Path, days: int) -> None:
-    """Make the cluster's authority. No node needs its key: keep it elsewhere."""
+    """Make the cluster's certificate authority. No node needs its key, so keep it elsewhere."""
     with _exit_on_error():
         files = files_of(new_authority(days), "ca")
         _must_be_new(home, files, "A new authority needs another directory.")
@@ -87,7 +98,7 @@ def ca(home: Path, days: int) -> None:
 @_days
 @_renew
 def node(hosts: tuple[str, ...], home: Path, out: Path, days: int, renew: bool) -> None:
-    """Make a directory for --certs. HOSTS: the names and addresses that clients dial, beside loopback."""
+    """Make a directory for --certs. HOSTS are the names and addresses that clients use, besides loopback."""
     with _exit_on_error():
         authority = _authority(home)
         _write_certificate(authority, files_of(new_node(authority, hosts, days), "node"), out, renew)

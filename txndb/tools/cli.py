@@ -14,15 +14,25 @@ from txndb.server.cli import fail, require_node_platform
 
 
 @click.command()
-@click.option("--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="Node processes.")
 @click.option(
-    "--seconds", default=15.0, show_default=True, type=click.FloatRange(1.0), help="How long to transfer."
+    "--nodes", default=3, show_default=True, type=click.IntRange(1, 9), help="The number of node processes."
 )
-@click.option("--no-kill", is_flag=True, help="Leave the leader alone.")
-@click.option("--grow", is_flag=True, help="Another story: grow to five nodes, lose one for good, heal.")
-@click.option("--analytics", is_flag=True, help="Another story: a live report from columnar copies.")
-@click.option("--regions", is_flag=True, help="Another story: three distant regions, of which one is lost.")
-@click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
+@click.option(
+    "--seconds",
+    default=15.0,
+    show_default=True,
+    type=click.FloatRange(1.0),
+    help="How long the transfers run.",
+)
+@click.option("--no-kill", is_flag=True, help="Do not kill the leader.")
+@click.option(
+    "--grow",
+    is_flag=True,
+    help="Instead, grow to five nodes, lose one permanently, and replace its replicas.",
+)
+@click.option("--analytics", is_flag=True, help="Instead, show a live report from columnar copies.")
+@click.option("--regions", is_flag=True, help="Instead, run three distant regions and lose one of them.")
+@click.option("--secure", is_flag=True, help="Use TLS and require logins on all connections.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 @click.option("-e", "execute", metavar="SQL", help="Run SQL on the cluster afterwards, instead of the shell.")
 @click.pass_context
@@ -38,7 +48,7 @@ def demo(
     analytics: bool,
     regions: bool,
 ) -> None:
-    """A cluster of real processes loses its leader under load and keeps every cent."""
+    """Run bank transfers on a local cluster, kill its leader, and check that no money is lost."""
     require_node_platform()
     from txndb.client import Error
     from txndb.cluster.columnar.dispatch import is_installed
@@ -72,12 +82,20 @@ def demo(
 @click.command()
 @click.argument("workload", type=click.Choice(["insert", "update", "select", "bank", "tpcb"]))
 @click.option(
-    "--url", "urls", multiple=True, required=True, help="A postgresql:// URL; several spread the clients."
+    "--url",
+    "urls",
+    multiple=True,
+    required=True,
+    help="A postgresql:// URL. Repeat the option to spread the clients over several.",
 )
 @click.option("--clients", default=16, show_default=True, type=click.IntRange(1, 1000))
 @click.option("--seconds", default=10.0, show_default=True, type=click.FloatRange(0.1))
 @click.option(
-    "--rows", default=10_000, show_default=True, type=click.IntRange(2), help="Rows to load before."
+    "--rows",
+    default=10_000,
+    show_default=True,
+    type=click.IntRange(2),
+    help="The number of rows to load first.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def bench(

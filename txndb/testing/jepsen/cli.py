@@ -52,7 +52,12 @@ def _nemeses(context: click.Context, parameter: click.Parameter, value: str) -> 
 
 @click.command("jepsen")
 @click.option(
-    "--workload", "workloads", required=True, callback=_workloads, metavar="W,…|all", help="What clients do."
+    "--workload",
+    "workloads",
+    required=True,
+    callback=_workloads,
+    metavar="W,…|all",
+    help="The workloads to run.",
 )
 @click.option(
     "--nemesis",
@@ -60,25 +65,29 @@ def _nemeses(context: click.Context, parameter: click.Parameter, value: str) -> 
     default="all",
     callback=_nemeses,
     metavar="N,…|all|none",
-    help="What is done to nodes.",
+    help="The faults to inject.",
 )
-@click.option("--nodes", default=5, show_default=True, type=click.IntRange(1, 9), help="Node processes.")
+@click.option(
+    "--nodes", default=5, show_default=True, type=click.IntRange(1, 9), help="The number of node processes."
+)
 @click.option(
     "--seconds",
     default=60.0,
     show_default=True,
     type=click.FloatRange(1.0),
-    help="Under faults, over all workloads.",
+    help="How long faults are injected, summed over all workloads.",
 )
 @click.option("--clients", default=6, show_default=True, type=click.IntRange(1, 100))
-@click.option("--seed", default=0, help="Of what is drawn; the processes' own timing does not repeat.")
+@click.option(
+    "--seed", default=0, help="The seed of the random choices. The timing of the processes does not repeat."
+)
 @click.option(
     "--dir",
     "directory",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Where to keep everything.  [default: jepsen-runs/<date>]",
+    help="The directory for histories, logs and data.  [default: jepsen-runs/<date>]",
 )
-@click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
+@click.option("--secure", is_flag=True, help="Use TLS and require logins on all connections.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 def command(
     workloads: tuple[str, ...],
@@ -91,7 +100,7 @@ def command(
     as_json: bool,
     secure: bool,
 ) -> None:
-    """Real node processes under real faults, judged by the simulator's checkers."""
+    """Run node processes under real faults, and check the history with the simulator's checkers."""
     say = (lambda text: None) if as_json else click.echo
     where = directory or Path("jepsen-runs") / time.strftime("%Y%m%dT%H%M%S")
     seed = seed or time.time_ns() % 1_000_000
