@@ -94,7 +94,7 @@ def _run_batch(runner: Runner, execute: Sequence[str], file: str | None) -> None
 @click.option("-f", "--file", metavar="FILE", help="Run a file and exit; - is the standard input.")
 @click.option("--format", type=click.Choice(FORMATS), default=None, help="How results are shown.")
 def command(target: str | None, execute: tuple[str, ...], file: str | None, format: str | None) -> None:
-    """SQL shell. TARGET: txndb://host:port[,host:port…]/database, host:port, a directory, or :memory:.
+    """Open the SQL shell. TARGET: txndb://host:port[,host:port…]/database, host:port, a directory, or :memory:.
 
     Without TARGET: the environment's TXNDB_URL, or a node on this machine.
     """
