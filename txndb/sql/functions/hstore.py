@@ -158,7 +158,9 @@ def members() -> Iterator[Builtin]:
     yield Function("hstore", (TEXT_ARRAY, TEXT_ARRAY), HSTORE, _of_arrays, strict=False)
     yield Function("hstore", (RECORD,), HSTORE, _of_record, needs="session")
     yield Function("slice", (HSTORE, TEXT_ARRAY), HSTORE, _select)
-    yield Function("defined", (HSTORE, TEXT), BOOL, lambda value, key: fetch(value, key) is not None)
+    yield Function("isexists", (HSTORE, TEXT), BOOL, lambda value, key: key in load(value))
+    for name in ("defined", "isdefined"):
+        yield Function(name, (HSTORE, TEXT), BOOL, lambda value, key: fetch(value, key) is not None)
     yield Function("akeys", one, TEXT_ARRAY, lambda value: list(load(value)))
     yield Function("avals", one, TEXT_ARRAY, lambda value: list(load(value).values()))
     yield SetFunction("skeys", one, TEXT, lambda value: zip(load(value)))

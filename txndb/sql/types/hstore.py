@@ -60,10 +60,14 @@ def _parse(text: str, ctx: EvalContext) -> str:
         found = _PAIR.match(text, at)
         if found is None:
             raise sql_error("42601", f"syntax error in hstore, in the pair at position {at}")
-        key, value = (_ESCAPE.sub(r"\1", found[n] or found[n + 1] or "") for n in (1, 3))
+        key, value = _unescape(found[1] or found[2] or ""), _unescape(found[3] or found[4] or "")
         pairs.append((key, None if found[4] and value.lower() == "null" else value))
         at = found.end()
     return make(pairs)
+
+
+def _unescape(text: str) -> str:
+    return _ESCAPE.sub(r"\1", text) if "\\" in text else text
 
 
 def _quote(text: str | None) -> str:

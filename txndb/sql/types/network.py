@@ -18,6 +18,8 @@ from txndb.errors import sql_error
 _HEADER: Final = struct.Struct("!4B")
 _FAMILIES: Final = {4: 2, 6: 3}
 _BITS: Final = {4: 32, 6: 128}
+_DOTTED: Final = re.compile(r"[0-9]+(?:\.[0-9]+){0,3}")
+_HEXADECIMAL: Final = re.compile(r"0[xX]([0-9a-fA-F]{1,8})")
 
 IpAddress = IPv4Address | IPv6Address
 
@@ -47,23 +49,30 @@ def _text(host: IpAddress, mask: int, *, cidr: bool = False) -> str:
 
 
 def parse_inet(text: str) -> str:
-    """An INET literal."""
+    """Parse an INET literal. Trailing bytes of an IPv4 address may be left out, unless the mask covers them whole."""
     host, slash, mask = text.strip(" ").partition("/")
-    found = _host(host, text, "inet")
-    return _text(found, _mask(mask, found, text, "inet") if slash else found.max_prefixlen)
+    found, written = _host(host if ":" in host else host.removesuffix("."), text, "inet")
+    length = _mask(mask, found, text, "inet") if slash else found.max_prefixlen
+    if length // 8 > written:
+        _bad(text, "inet")
+    return _text(found, length)
 
 
-def _host(text: str, whole: str, type_name: str) -> IpAddress:
+def _host(text: str, whole: str, type_name: str) -> tuple[IpAddress, int]:
+    """Return an address, and the number of its bytes that are written. The others are zero."""
     try:
+        if _DOTTED.fullmatch(text):
+            written = bytes(map(int, text.split(".")))
+            return IPv4Address(written.ljust(4, b"\0")), len(written)
         if "%" in text:
             _bad(whole, type_name)
-        return ip_address(text)
+        return IPv6Address(text), 16
     except ValueError:
         _bad(whole, type_name)
 
 
 def _mask(text: str, host: IpAddress, whole: str, type_name: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 3 or int(text) > host.max_prefixlen:
+    if not (text.isascii() and text.isdigit()) or len(text) > 9 or int(text) > host.max_prefixlen:
         _bad(whole, type_name)
     return int(text)
 
@@ -71,26 +80,28 @@ def _mask(text: str, host: IpAddress, whole: str, type_name: str) -> int:
 def parse_cidr(text: str) -> str:
     """A CIDR literal; missing bytes are zero, and without a mask it covers those that are written."""
     host, slash, mask = text.strip(" ").partition("/")
-    written = host.count(".") + 1
-    if ":" not in host and 1 <= written < 4:
-        host += ".0" * (4 - written)
-    found = _host(host, text, "cidr")
+    if digits := _HEXADECIMAL.fullmatch(host):
+        host = ".".join(map(str, bytes.fromhex(digits[1] + "0" * (len(digits[1]) % 2))))
+    found, written = _host(host, text, "cidr")
     if slash:
         length = _mask(mask, found, text, "cidr")
     elif found.version == 6:
         length = 128
     else:
-        length = max(8 * written, _classful(int(found)))
+        length = _classful(found.packed[0], written)
     if int(found) & ((1 << (found.max_prefixlen - length)) - 1):
         detail = "Value has bits set to right of mask."
         raise sql_error("22P02", f'invalid cidr value: "{text}"', detail=detail)
     return _text(found, length, cidr=True)
 
 
-def _classful(address: int) -> int:
-    """Return the classful netmask length of an address."""
-    first = address >> 24
-    return 8 if first < 128 else 16 if first < 192 else 24
+def _classful(first: int, written: int) -> int:
+    """Return the netmask length of an address's class, but at least that of its written bytes."""
+    if first == 224 and written == 1:
+        return 4  # This is the whole multicast class.
+    return max(
+        8 * written, 32 if first >= 240 else 24 if 192 <= first < 224 else 16 if 128 <= first < 192 else 8
+    )
 
 
 def order_key(value: str) -> str:
