@@ -151,7 +151,9 @@ def test_no_expression_meets_a_hidden_row(keeper, ann, policy, family):
 
 
 def test_keys_bound_an_index_under_policies(keeper, ann):
-    keeper.execute(HIDE.format("who = current_user") + "; CREATE INDEX ON t (v)")
+    keeper.execute(HIDE.format("who = current_user") + "; CREATE INDEX ON t (v); ANALYZE t")
+    for one in (keeper, ann):
+        one.execute("SET enable_seqscan = off")  # With statistics, two rows are cheaper to scan.
     for where in (
         "k = 1",
         "k IN (1, 2)",

@@ -14,6 +14,7 @@ Reference: PostgreSQL 15 documentation, chapters 37 and 54.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from functools import cache, partial
 from typing import Final
 
@@ -52,7 +53,7 @@ from txndb.sql.system.builtin import Builtins, Function
 from txndb.sql.system.functions import function_functions, general_functions
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
-from txndb.sql.system.relations import Maker, read_relations, virtual_table
+from txndb.sql.system.relations import Maker, Row, read_relations, virtual_table
 
 _MODULES: Final = (
     activity,
@@ -126,12 +127,18 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         "pg_type": builtins.pg_type,
     }
     relations = read_relations()
+    constant_rows: dict[str, Callable[[], Iterable[Row]]] = {
+        "pg_attribute": partial(objects.system_attributes, [one for one in relations if not one.extension]),
+        "pg_collation": collations.built_in_collations,
+        "pg_proc": builtins.pg_proc,
+        "pg_type": partial(builtins.built_in_types, relations),
+    }
     tables = []
     for relation in relations:
         maker = makers.get(relation.name)
         if maker is not None and relation.schema == "information_schema":
             maker = partial(information_schema_acl.accessible, maker)
-        built_in = builtins.pg_proc if relation.name == "pg_proc" else tuple
+        built_in = constant_rows.get(relation.name, tuple)
         of_cluster, of_sequences = hasattr(activity, relation.name), relation.name == "pg_sequences"
         may_wait = any(hasattr(module, relation.name) for module in _WAITING)
         per_session = of_cluster or may_wait or relation.name in _OF_SESSION

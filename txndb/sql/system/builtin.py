@@ -32,7 +32,7 @@ from txndb.sql.functions.definition import Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
-from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View
+from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Relation, Row, View
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
@@ -341,15 +341,27 @@ class Builtins:
             "typcollation": facts.collation,
         }
 
+    def built_in_types(self, relations: Iterable[Relation]) -> Iterator[Row]:
+        """List the types that belong to no extension."""
+        for one in all_types():
+            if not type_extension(one.oid):
+                yield self._type_row(one.oid, one.name, PG_CATALOG_OID)
+        yield from self._row_types(relations, of_extensions=False)
+
+    def _row_types(self, relations: Iterable[Relation], *, of_extensions: bool) -> Iterator[Row]:
+        for oid, relation in enumerate(relations, FIRST_SYSTEM_ROW_TYPE):
+            if bool(relation.extension) == of_extensions:
+                schema_id = PG_CATALOG_OID if relation.schema == "pg_catalog" else INFORMATION_SCHEMA_OID
+                row = self._type_row(ROW_TYPES, relation.name, schema_id)
+                yield {**row, "oid": oid, "typrelid": relation.oid, "typarray": 0}
+
     def pg_type(self, view: View) -> Iterator[Row]:
+        """List the types of extensions and of users."""
         unlisted = view.unlisted
         for one in all_types():
-            if (extension := type_extension(one.oid)) not in unlisted:
+            if (extension := type_extension(one.oid)) and extension not in unlisted:
                 yield self._type_row(one.oid, one.name, member_namespace(view, extension))
-        for oid, relation in enumerate(view.relations, FIRST_SYSTEM_ROW_TYPE):
-            schema_id = PG_CATALOG_OID if relation.schema == "pg_catalog" else INFORMATION_SCHEMA_OID
-            row = self._type_row(ROW_TYPES, relation.name, schema_id)
-            yield {**row, "oid": oid, "typrelid": relation.oid, "typarray": 0}
+        yield from self._row_types(view.relations, of_extensions=True)
         catalog, here = view.catalog, view.info.database_id
         relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
         rows = [

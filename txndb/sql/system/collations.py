@@ -24,9 +24,12 @@ def all_collations(view: View) -> Iterator[tuple[str, str]]:
     )
 
 
-def pg_collation(view: View) -> Iterator[Row]:
+def built_in_collations() -> Iterator[Row]:
     for one in built_in_by_oid().values():
         yield _row(one) | {"collname": one.name, "collnamespace": PG_CATALOG_OID, "collowner": ROOT_ROLE_ID}
+
+
+def pg_collation(view: View) -> Iterator[Row]:
     for own in view.catalog.collations(view.info.database_id):
         row = _row(own.collation) | {"collversion": icu.collator(own.locale).version if own.locale else None}
         yield row | {"collname": own.name, "collnamespace": own.schema_id, "collowner": own.owner_id}

@@ -51,6 +51,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
+from txndb.sql.system.relations import Relation as SystemRelation
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type
 from txndb.sql.types.text.strings import quote_ident, quote_literal
@@ -260,12 +261,17 @@ def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
     return recorded_collation(catalog, column) or type_facts(column.type_oid).collation
 
 
-def pg_attribute(view: View) -> Iterator[Row]:
-    """List the columns, including those of system relations and excluding hidden row ids."""
-    for relation in view.relations:
+def system_attributes(relations: Iterable[SystemRelation]) -> Iterator[Row]:
+    """List the columns of system relations."""
+    for relation in relations:
         for number, found in enumerate(relation.columns, 1):
             row = _attribute(found.type_oid, relation.oid, found.name, number, found.type_oid, -1)
             yield {**row, "attnotnull": found.not_null}
+
+
+def pg_attribute(view: View) -> Iterator[Row]:
+    """List the columns of the relations of extensions and of users, without hidden row ids."""
+    yield from system_attributes(one for one in view.relations if one.extension)
     for table in view.catalog.tables(view.info.database_id):
         for column in visible_columns(table).values():
             yield {
