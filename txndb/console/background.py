@@ -14,7 +14,7 @@ _WAIT_S: Final = 0.5
 
 
 class BackgroundRead:
-    """One kind of read, of which at most one runs at a time. It stores its own result."""
+    """A background read that stores its result. It never runs twice at once."""
 
     def __init__(self, node: Node, read: Callable[[], Awaitable[None]]) -> None:
         self._node, self._read = node, read

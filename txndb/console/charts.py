@@ -21,7 +21,7 @@ _TIME_LABELS_MAX: Final = 5
 
 
 class Line(NamedTuple):
-    """One series. It has a gap where a value is None."""
+    """A data series of a chart. It has a gap where a value is None."""
 
     name: str
     color: int

@@ -35,11 +35,11 @@ _STATES: Final = {
     "decommissioned": "quiet",
 }
 Steps = dict[int, Sample]
-"""One node's samples, by the end of their step."""
+"""This maps the end of each step to a node's sample for it."""
 
 
 class NodeReport(msgspec.Struct, frozen=True):
-    """What a node tells about itself, with the samples that it keeps of any node."""
+    """A node's report of its own state, with the samples that it stores for itself and other nodes."""
 
     samples: dict[NodeId, list[Sample]]
     uptime_us: int
@@ -53,7 +53,7 @@ class NodeReport(msgspec.Struct, frozen=True):
 
 
 class _Figure(NamedTuple):
-    """What one chart shows. `value` computes a point from the samples that one or more nodes have for a step."""
+    """The definition of a chart. `value` computes a point from the samples that one or more nodes have for a step."""
 
     title: str
     units: Units
@@ -212,7 +212,7 @@ def _tile(title: str, value: str, detail: object) -> Html:
 
 
 def _merge(reports: Mapping[NodeId, NodeReport]) -> dict[NodeId, Steps]:
-    """Of the copies of a node's samples, take for each step the one that covers most of it."""
+    """Merge the copies of a node's samples. For each step, keep the sample that covers most of it."""
     merged: dict[NodeId, Steps] = {}
     for report in reports.values():
         for node, samples in report.samples.items():

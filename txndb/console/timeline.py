@@ -87,7 +87,7 @@ class Statement(msgspec.Struct):
 
 
 class Timeline:
-    """What happened in one run. `lanes` maps the id of each node to the number of its machine."""
+    """The events of a simulator run. `lanes` maps the id of each node to the number of its machine."""
 
     def __init__(self) -> None:
         self.end_us = 0
