@@ -95,6 +95,21 @@ def test_a_transaction_that_writes_too_much(client: psycopg.Connection) -> None:
     assert client.execute("SELECT count(*) FROM t WHERE v = 'v'").fetchone() == (450,)
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO t SELECT k, repeat('x', 100000) || k FROM generate_series(1001, 4000) AS k",
+        "UPDATE t SET v = repeat('x', 600000) || k",
+    ],
+    ids=["insert", "update"],
+)
+def test_a_far_too_large_statement_is_refused_before_it_holds_all_rows(
+    client: psycopg.Connection, sql: str
+) -> None:
+    assert "at most 134217728 bytes of memory" in _refused(client, sql, "54000", [])
+    assert client.execute("SELECT count(*), max(v) FROM t").fetchone() == (450, "v")
+
+
 def test_a_transaction_that_locks_too_much(client: psycopg.Connection) -> None:
     with client.transaction():
         client.execute("SELECT k FROM t WHERE k < 400 FOR UPDATE")

@@ -91,10 +91,18 @@ class Builder:
             else self.build(node)
         )
 
-    def root(self, node: ph.Physical, keys_of: KeysOf | None = None) -> ops.Operator:
-        """Build the operator for all that a statement reads. `keys_of` gives the keys of the rows to modify."""
+    def root(
+        self,
+        node: ph.Physical,
+        keys_of: KeysOf | None = None,
+        wrap: Callable[[ops.Operator], ops.Operator] | None = None,
+    ) -> ops.Operator:
+        """Build the operator for all that a statement reads. `keys_of` gives the keys of the rows to modify, and
+        `wrap` adds an operator through which the rows pass before they are locked."""
         before = self._locking
         built = self.build(node)
+        if wrap is not None:
+            built = wrap(built)
         if self._locking == before:
             return built
         alone = self._locking == before + 1

@@ -24,6 +24,8 @@ PART_ROWS: Final = 1024
 """This many rows are written or read at once, which takes a millisecond or two."""
 RESIDENT_BUDGETS: Final = 4
 """Rows that cannot be written out may take this many times the statement's budget."""
+MODIFIED_FACTOR: Final = 4
+"""The rows of a DML statement may take this many times `transaction_bytes`, since they are larger than when encoded."""
 WIDE_BYTES: Final = 128
 
 Ref = tuple[int, int]
@@ -72,6 +74,7 @@ class Budget:
         limits = limits if limits is not None else NodeLimits()
         self.statement_bytes = limits.statement_memory_bytes
         self.node_bytes = limits.query_memory_bytes
+        self.modified_bytes = max(MODIFIED_FACTOR * limits.transaction_bytes, self.statement_bytes)
         self.open_scratch = open_scratch
         self.bytes = 0
         """The bytes that all statements hold."""

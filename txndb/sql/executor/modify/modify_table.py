@@ -13,6 +13,7 @@ from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.modify.bounds import PIECE_ROWS, assign_bounded, bounded
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.modify.routing import TupleRouter
 from txndb.sql.executor.modify.state import ModifyState
@@ -33,10 +34,10 @@ class ModifyTable:
         self._is_insert = isinstance(plan, InsertPlan)
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
         if self._is_insert or dml.is_merge or self.target.is_view:
-            self._input = builder.root(source)
+            self._input = builder.root(source, wrap=bounded)
         else:
             keys_of = self.target.codec.primary.unique_keys if dml.router is None else dml.router.primary_keys
-            self._input = builder.root(source, keys_of)
+            self._input = builder.root(source, keys_of, wrap=bounded)
         self._joined = source.width > dml.width
         self._in_place = (
             isinstance(plan, UpdatePlan)
@@ -142,7 +143,10 @@ class ModifyTable:
         if action.event == "DELETE":
             await relation.writer.delete(old, x)
             return old
-        new = await x.map(action.assign, read)
+        if len(read) <= PIECE_ROWS:
+            new = await x.call(action.assign, read)
+        else:
+            new = await assign_bounded(action.assign, read, x)
         if dml.router is not None:
             new = [relation.updated(o, n, dml.assigned) for o, n in zip(old, new, strict=True)]
         return await relation.update(old, new, x, self._in_place)
