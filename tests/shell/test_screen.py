@@ -76,6 +76,17 @@ def test_the_pager_is_chosen_as_by_psql(show: Show, monkeypatch: pytest.MonkeyPa
     assert show("SELECT repeat('x', 200000);") == ("", "")
 
 
+def test_the_pager_on_windows_gets_the_consoles_code_page(
+    show: Show, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("txndb.shell.pager.WINDOWS", True, raising=False)
+    monkeypatch.setattr(os, "device_encoding", lambda descriptor: "cp437")
+    monkeypatch.setenv("PAGER", "cat > bytes")
+    assert show("\\pset pager always\nSELECT 'Grüße';") == ("", "")
+    assert "Grüße".encode("cp437") in Path("bytes").read_bytes()
+    assert "Ж" in show("\\pset pager always\nSELECT 'Ж';")[0], "what the code page lacks is not paged"
+
+
 def test_a_row_that_does_not_fit_is_expanded_only_on_the_screen(show: Show) -> None:
     assert show(WIDE)[0].startswith("-[ RECORD 1 ]")
     assert "RECORD" not in show(WIDE.replace("18", "17", 1))[0]

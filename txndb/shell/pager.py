@@ -10,7 +10,9 @@ from typing import Final
 
 from prompt_toolkit.utils import get_cwidth
 
-_NOT_STARTED: Final = (1, 9009) if os.name == "nt" else (126, 127)
+from txndb.platform import WINDOWS
+
+_NOT_STARTED: Final = (1, 9009) if WINDOWS else (126, 127)
 """The exit codes with which the system's shell reports that it could not run a command."""
 
 
@@ -30,13 +32,23 @@ def fits(text: str, screen: os.terminal_size) -> bool:
 
 
 def run_pager(command: str, text: str, *, wrap: bool) -> bool:
-    """Show a text, wait until the user leaves the pager, and return whether the pager could be started."""
+    """Show a text, wait until the user leaves the pager, and return whether the pager could show it."""
+    encoding = os.device_encoding(
+        1
+    )  # On Windows this is the console's code page, which differs from the locale's.
+    if WINDOWS and encoding:
+        try:
+            text.encode(encoding)
+        except UnicodeEncodeError:
+            return False  # Without a pager, the console shows all of Unicode.
     # Unless the user has set LESS, less exits if the text fits, leaves it on the screen, and scrolls tables sideways.
     environment = {"LESS": "FX" if wrap else "FXS", **os.environ}
     # Ctrl-C belongs to the pager, which uses it to stop a search. Unlike SIG_IGN, a handler is not inherited.
     handler = signal.signal(signal.SIGINT, lambda number, frame: None)
     try:
-        done = subprocess.run(command, shell=True, input=text, text=True, errors="replace", env=environment)
+        done = subprocess.run(
+            command, shell=True, input=text, encoding=encoding, errors="replace", env=environment
+        )
     except OSError:
         return False
     finally:
