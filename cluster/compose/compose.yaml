@@ -4,15 +4,17 @@
 #   docker compose cp node1:/certs/ca.crt .
 #   psql 'postgresql://root@127.0.0.1:7432/defaultdb?sslmode=verify-full&sslrootcert=ca.crt'
 #   docker compose exec node1 txndb backup create /backups
-# node1 founds the cluster when all three are empty. If it loses its volume, it joins the others as a new member.
+# This writes the certificate with which Prometheus scrapes the nodes into the current directory:
+#   docker compose run --rm -T certs \
+#     'txndb cert client monitoring --ca /ca --out /tmp/c >&2; cd /tmp/c; tar cf - *' | tar xf -
+# node1 founds the cluster when all three are empty. A node that loses its volume joins the others as a new member;
+# then remove the old one with `txndb node decommission`.
 # No node depends on another's health: after a full stop none is healthy alone.
 name: txndb
 
 x-node: &node
   image: txndb
-  build:
-    context: ../..
-    dockerfile: cluster/compose/Dockerfile
+  pull_policy: never # the service certs builds the image; it is in no registry
   restart: unless-stopped
   stop_grace_period: 30s
   mem_limit: 4g # see Memory in cluster/README.md
@@ -21,6 +23,7 @@ x-node: &node
 services:
   certs: # makes the authority once, and renews the nodes' certificate at each `up`
     <<: *node
+    build: { context: ../.., dockerfile: cluster/compose/Dockerfile }
     restart: "no"
     depends_on: {}
     entrypoint: [sh, -ec]
@@ -32,19 +35,19 @@ services:
   node1:
     <<: *node
     hostname: node1
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs --limit transaction_bytes=256MB
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs --limit transaction_bytes=64MB --limit transaction_locks=2000000
     ports: ["127.0.0.1:7432:7432", "127.0.0.1:7480:7480"]
     volumes: ["node1:/data", "certs:/certs:ro", "backups:/backups"]
   node2:
     <<: *node
     hostname: node2
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=256MB
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=64MB --limit transaction_locks=2000000
     ports: ["127.0.0.1:7532:7432"]
     volumes: ["node2:/data", "certs:/certs:ro", "backups:/backups"]
   node3:
     <<: *node
     hostname: node3
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=256MB
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=64MB --limit transaction_locks=2000000
     ports: ["127.0.0.1:7632:7432"]
     volumes: ["node3:/data", "certs:/certs:ro", "backups:/backups"]
 

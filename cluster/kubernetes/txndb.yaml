@@ -1,10 +1,14 @@
-# Three nodes:
+# Three nodes. Build the image from cluster/compose/Dockerfile, push it to your registry, and name it in `image` below.
+# The hosts need a time daemon, or else the pods fail to start: see docs/guides/clocks.md. Then:
 #   txndb cert ca && txndb cert node txndb-sql txndb-sql.default.svc txndb-0.txndb txndb-1.txndb txndb-2.txndb --out node-certs
 #   kubectl create secret generic txndb-certs --from-file node-certs
 #   kubectl apply -f cluster/kubernetes/txndb.yaml
 #   kubectl exec -it txndb-0 -- txndb sql -e '\password'
 #   kubectl exec txndb-0 -- txndb backup create /backups
-# Pod 0 founds the cluster when pods 0 to 2 are all empty. If it loses its volume, it joins the others as a new member.
+# Pod 0 founds the cluster when pods 0 to 2 are all empty. A pod that loses its volume joins the others as a new member.
+# It is ready before it has replicas, so the disruption budget does not protect the quorum then: remove the old member
+# with `txndb node decommission`, which waits for the replicas, before you stop another pod.
+# A restarted pod gets ready when the others can resolve its new address, which takes 30 seconds with a DNS cache.
 # With more replicas, name them all in --join.
 # Loopback is trusted, and with it port-forward and sidecar proxies: with a service mesh, give --hba.
 # A cluster that runs without certificates cannot roll over to this: scale it to 0 first.
@@ -69,7 +73,8 @@ spec:
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
               [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
-                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel --limit transaction_bytes=256MB $join
+                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel $join \
+                --limit transaction_bytes=64MB --limit transaction_locks=2000000
           ports:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }
