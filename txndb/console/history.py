@@ -43,7 +43,7 @@ _GAUGES: Final = ("process_resident_memory_bytes", "txndb_sql_connections", "txn
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A sample of a node's activity in the `seconds` before `end_us`. The last three fields are its state at that time."""
+    """A sample of a node in the `seconds` before `end_us`. The last three fields are its state at that time."""
 
     end_us: int
     seconds: float
