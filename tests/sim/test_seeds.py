@@ -36,6 +36,11 @@ def test_ddl_holds_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
 
+def test_a_node_may_fail_to_join_while_a_members_clock_is_unsynchronized() -> None:
+    report, _ = run_seed(Request(seconds=3.0), 90208)
+    assert report.ok, report.violation
+
+
 def test_transactions_of_many_parts_hold_while_ranges_split(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every write is a part of its own, as only large transactions have them otherwise."""
     monkeypatch.setattr("txndb.txn.commit.ENTRY_WRITES_MAX", 1)

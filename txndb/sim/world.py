@@ -509,7 +509,7 @@ class World:
 
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
         """Handle a node that stopped itself. This is allowed without a quorum at start, after an injected disk error,
-        on finding injected corruption, and while its clock error is unbounded."""
+        on finding injected corruption, while its clock error is unbounded, and on joining while a member's is."""
         if isinstance(error, StoreError) and error.message.endswith("is decommissioned"):
             host.lost = True
             return
@@ -518,7 +518,10 @@ class World:
             self.network.later(RESTART_US, self._replace, host)
             return
         from_disk = isinstance(error, OSError | DiskFullError) or isinstance(error.__cause__, OSError)
-        unsure = host.clock.beyond and isinstance(error, StoreError)
+        unsure = isinstance(error, StoreError) and (
+            host.clock.beyond
+            or ("cannot be bounded" in error.message and any(one.clock.beyond for one in self.hosts))
+        )
         if (from_disk or unsure or isinstance(error, UnavailableError)) and self.phase != "boot":
             self.trace.counts["self_stop"] += 1
             self.network.later(RESTART_US, self._restart, host)
