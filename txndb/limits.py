@@ -214,6 +214,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """How long a request to S3 is retried after transient errors."""
     slow_statement_us: int = 1_000_000
     """A statement that takes longer is logged."""
+    transaction_keys: int = 100_000_000
+    """The keys that a transaction may write. Each takes about 800 bytes of memory, however short it is."""
 
 
 CEILINGS: Final = {

@@ -74,7 +74,7 @@ spec:
               [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
                 --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel $join \
-                --limit transaction_bytes=64MB --limit transaction_locks=2000000
+                --limit transaction_bytes=128MB --limit transaction_keys=1500000 --limit transaction_locks=2000000
           ports:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }

@@ -28,6 +28,7 @@ SMALL = {
     "prepared_statements": "5",
     "transaction_bytes": "100kB",
     "transaction_locks": "500",
+    "transaction_keys": "600",
     "lock_wait": "100ms",
 }
 
@@ -108,6 +109,15 @@ def test_a_far_too_large_statement_is_refused_before_it_holds_all_rows(
 ) -> None:
     assert "at most 134217728 bytes of memory" in _refused(client, sql, "54000", [])
     assert client.execute("SELECT count(*), max(v) FROM t").fetchone() == (450, "v")
+
+
+def test_a_transaction_that_writes_too_many_keys(client: psycopg.Connection) -> None:
+    client.execute("CREATE TABLE narrow (b bool)")
+    sql = "INSERT INTO narrow SELECT true FROM generate_series(1, {})"
+    assert "at most 600 rows and index entries" in _refused(client, sql.format(601), "54000", [])
+    client.execute(sql.format(600))
+    assert client.execute("SELECT count(*) FROM narrow").fetchone() == (600,)
+    client.execute("DROP TABLE narrow")
 
 
 def test_a_transaction_that_locks_too_much(client: psycopg.Connection) -> None:

@@ -33,9 +33,8 @@ def fits(text: str, screen: os.terminal_size) -> bool:
 
 def run_pager(command: str, text: str, *, wrap: bool) -> bool:
     """Show a text, wait until the user leaves the pager, and return whether the pager could show it."""
-    encoding = os.device_encoding(
-        1
-    )  # On Windows this is the console's code page, which differs from the locale's.
+    # On Windows this is the console's code page, which differs from the locale's.
+    encoding = os.device_encoding(1)
     if WINDOWS and encoding:
         try:
             text.encode(encoding)

@@ -373,10 +373,15 @@ class Transaction(Reads, Upgrading):
     def put(self, key: bytes, value: bytes | None) -> None:
         """Buffer a write."""
         self._write_bytes += len(key) + (len(value) if value is not None else 0)
-        bytes_max = self._gateway.limits.transaction_bytes
-        if self._write_bytes > bytes_max:
+        limits = self._gateway.limits
+        if self._write_bytes > limits.transaction_bytes:
             raise LimitError(
-                f"a transaction may write at most {bytes_max} bytes",
+                f"a transaction may write at most {limits.transaction_bytes} bytes",
+                hint="Split it into several transactions.",
+            )
+        if len(self.writes) >= limits.transaction_keys and key not in self.writes:
+            raise LimitError(
+                f"a transaction may write at most {limits.transaction_keys} rows and index entries",
                 hint="Split it into several transactions.",
             )
         if self._undo is not None:
