@@ -149,7 +149,7 @@ def main() -> None:
     nodes = parser.parse_args().nodes
     with (
         tempfile.TemporaryDirectory(prefix="txndb-costs-") as directory,
-        LocalCluster(Path(directory), nodes) as cluster,
+        LocalCluster(Path(directory), nodes, ["--set=txndb.columnar=off"]) as cluster,
     ):
         if nodes > 1:
             wait_replicated(cluster.nodes)
