@@ -185,6 +185,21 @@ def test_a_cached_statement_starts_in_the_sockets_callback_without_a_portal_or_c
     assert any("data_received" in names for names in callers)
 
 
+@pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
+def test_a_streamed_query_by_key_gets_the_same_answer(pair, first):
+    _, _, (short, ordinary) = pair
+    keys = ", ".join(map(str, range(900)))
+    requests = [
+        frontend.query("CREATE TABLE wide (k int PRIMARY KEY, v text)"),
+        frontend.query("INSERT INTO wide SELECT g, repeat('x', 20000) || g FROM generate_series(0, 899) g"),
+        frontend.query(first),
+        frontend.query(f"SELECT k, v FROM wide WHERE k = ANY ('{{{keys}}}') LIMIT 1000"),
+    ]
+    answers = short.ask(*requests)
+    assert dict(answers[-1])[b"C"] == b"SELECT 900\0"
+    assert answers == ordinary.ask(*requests)
+
+
 def test_an_idle_session_does_not_keep_its_last_result(pair):
     _, _, (client, _) = pair
     query = frontend.query("SELECT repeat(name, 1000003) FROM t WHERE k = 1")

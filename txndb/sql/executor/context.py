@@ -117,8 +117,8 @@ class ExecContext:
         """The transaction's deferred checks."""
 
     def reuse(self, view: ReadView, catalog: Catalog, txn: Txn | None, deferred: Deferred) -> ExecContext:
-        """Prepare for another plan that `is_by_key`. Such plans have no CTEs, triggers or streams, so they leave no
-        other state behind."""
+        """Prepare for another plan that `is_by_key`. Such plans have no CTEs or triggers, so they leave no other
+        state behind."""
         self.view, self.catalog, self.txn, self.deferred = view, catalog, txn, deferred
         self.changed = self.work.usage = None
         self.held = self.work.rows = 0

@@ -130,9 +130,10 @@ class SessionContext:
         self.env.schema = next(iter(self.info.search_path), "")
 
     def exec_context(
-        self, block: Block, catalog: Catalog, params: Sequence[Any], *, is_by_key: bool = False
+        self, block: Block, catalog: Catalog, params: Sequence[Any], *, reuse: bool = False
     ) -> ExecContext:
-        """Return the execution context for a statement in `block`."""
+        """Return the execution context for a statement in `block`. `reuse` is for a statement by key that is not
+        streamed."""
         env = self.env
         self.info.running = block
         if env.routines is not None and routines_of(env).call_stack.places:
@@ -156,7 +157,7 @@ class SessionContext:
             env.txn_time_us = block.time_us
         else:
             env.txn_time_us = now
-        if not (is_by_key and self.may_batch):
+        if not (reuse and self.may_batch):
             return self._new(block, tracking, params)
         x = self._by_key.reuse(block.statement_view(), tracking, block.txn, block.deferred)
         x.params, x.work.block = params, block

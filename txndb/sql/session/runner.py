@@ -119,7 +119,8 @@ class QueryRunner:
         columns, source.plan = check_described_columns(found, source), found.plan
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.materialize(block)
-        x = self._context.exec_context(block, catalog, (), is_by_key=found.is_by_key)
+        # A streamed result outlives this call, and so needs a context of its own.
+        x = self._context.exec_context(block, catalog, (), reuse=found.is_by_key and not found.may_be_long)
         x.params = found.parameters(source.values(found, params, self._context.env))
         if source.explainer is not None:
             await source.explainer.run(found, x)
