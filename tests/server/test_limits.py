@@ -111,6 +111,12 @@ def test_a_far_too_large_statement_is_refused_before_it_holds_all_rows(
     assert client.execute("SELECT count(*), max(v) FROM t").fetchone() == (450, "v")
 
 
+def test_a_value_that_all_rows_share_counts_once(client: psycopg.Connection) -> None:
+    one = "(SELECT repeat('v', 1000000) AS doc OFFSET 0) AS one"
+    sql = f"UPDATE t SET v = left(doc, 1) FROM {one}, generate_series(1, 20)"
+    assert client.execute(sql).rowcount == 450
+
+
 def test_a_transaction_that_writes_too_many_keys(client: psycopg.Connection) -> None:
     client.execute("CREATE TABLE narrow (b bool)")
     sql = "INSERT INTO narrow SELECT true FROM generate_series(1, {})"

@@ -7,26 +7,58 @@ only after it has exhausted the node's memory.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from sys import getsizeof
 from typing import Final
 
 from txndb.errors import LimitError
-from txndb.sql.executor.codegen import Batch
+from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.sizes import rows_bytes, value_bytes
 
 PIECE_ROWS: Final = 256
 """An UPDATE computes this many new rows between two checks of their size."""
+SHARED_BYTES_MIN: Final = 1024
+"""A value of this size counts once, however many rows contain it."""
 
 
-def _check(size: int, x: ExecContext) -> None:
-    bytes_max = (x.budget or Budget()).modified_bytes
-    if size > bytes_max:
-        raise LimitError(
-            f"the rows that a statement changes may take at most {bytes_max} bytes of memory",
-            hint="Change fewer rows at once.",
-        )
+class _BoundedRows:
+    """A growing list of rows. Estimates are cheap but may be far too high, so only a measurement refuses rows."""
+
+    def __init__(self, x: ExecContext) -> None:
+        self.rows: Rows = []
+        self._x = x
+        self._bytes_max = (x.budget or Budget()).modified_bytes
+        self._measured_count = self._measured_bytes = self._estimated_bytes = 0
+        self._wide_ids: set[int] = set()
+        """The wide values that were measured. A join puts the same object into many rows."""
+
+    async def add(self, batch: Rows) -> None:
+        """Append rows, or raise 54000 if all rows then exceed the bound."""
+        self.rows += batch
+        self._estimated_bytes += rows_bytes(batch)
+        if self._measured_bytes + self._estimated_bytes <= self._bytes_max:
+            return
+        self._estimated_bytes = 0
+        while piece := self.rows[self._measured_count : self._measured_count + PIECE_ROWS]:
+            self._measured_count += len(piece)
+            self._measured_bytes += sum(map(self._measure, piece))
+            await self._x.yield_to_loop(len(piece))
+        if self._measured_bytes > self._bytes_max:
+            raise LimitError(
+                f"the rows that a statement changes may take at most {self._bytes_max} bytes of memory",
+                hint="Change fewer rows at once.",
+            )
+
+    def _measure(self, row: Row) -> int:
+        total = getsizeof(row)
+        for value in row:
+            if id(value) not in self._wide_ids:
+                total += (size := value_bytes(value))
+                if size >= SHARED_BYTES_MIN:
+                    self._wide_ids.add(id(value))
+        return total
 
 
 class BoundedInput(Operator):
@@ -35,14 +67,10 @@ class BoundedInput(Operator):
     input: Operator
 
     async def collect(self, x: ExecContext) -> Rows:
-        rows: Rows = []
-        size = 0
+        collected = _BoundedRows(x)
         async for batch in self.input.batches(x):
-            if rows:  # The first batch is small, and most statements have no other.
-                size += rows_bytes(batch)
-                _check(size, x)
-            rows += batch
-        return rows
+            await collected.add(batch)
+        return collected.rows
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.input.batches(x)
@@ -55,12 +83,8 @@ def bounded(operator: Operator) -> Operator:
 
 async def assign_bounded(assign: Batch, rows: Rows, x: ExecContext) -> Rows:
     """Compute the new rows of a large UPDATE, which may be much wider than the old ones."""
-    new: Rows = []
-    size = 0
+    new = _BoundedRows(x)
     for first in range(0, len(rows), PIECE_ROWS):
-        piece = await x.call(assign, rows[first : first + PIECE_ROWS])
-        size += rows_bytes(piece)
-        _check(size, x)
-        new += piece
+        await new.add(await x.call(assign, rows[first : first + PIECE_ROWS]))
         await x.yield_to_loop(0)
-    return new
+    return new.rows
