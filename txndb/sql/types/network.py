@@ -72,7 +72,8 @@ def _host(text: str, whole: str, type_name: str) -> tuple[IpAddress, int]:
 
 
 def _mask(text: str, host: IpAddress, whole: str, type_name: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 9 or int(text) > host.max_prefixlen:
+    digits_max = 9 if host.version == 4 else 3
+    if not (text.isascii() and text.isdigit()) or len(text) > digits_max or int(text) > host.max_prefixlen:
         _bad(whole, type_name)
     return int(text)
 
