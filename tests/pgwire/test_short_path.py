@@ -11,8 +11,10 @@ from contextlib import ExitStack
 import pytest
 
 from txndb.pgwire import frontend
+from txndb.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
 from txndb.server.pg.shortpath import ShortPath
+from txndb.server.pg.stream import PgStream
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.session.batching.member import Member
 from txndb.sql.session.queries.portals import Portal
@@ -175,14 +177,40 @@ def test_a_cached_statement_starts_in_the_sockets_callback_without_a_portal_or_c
         return reuse(*args)
 
     with monkeypatch.context() as patch:
+        # On a busy machine, admission control would put statements off to a later turn.
+        patch.setattr(Scheduler, "may_run", lambda *_: True)
         patch.setattr(ExecContext, "reuse", record_callers)
         for kind in (ExecContext, Portal):
             patch.setattr(kind, "__init__", lambda self, *_: made.append(self))
         for request in requests * 5:
             assert b"C" in dict(client.ask(request)[0])
     assert not made
-    # On a busy machine, admission control may put some of them off to a later turn.
-    assert any("data_received" in names for names in callers)
+    # The first may arrive while the connection's task is still awake.
+    assert ["data_received" in names for names in callers[1:]] == [True] * 9
+
+
+def test_a_batch_answers_the_end_of_a_pipeline_without_waking_the_task(pair, monkeypatch):
+    """If the task were woken, a quick client's next statement would find it awake, and so would all later ones."""
+    _, _, (client, _) = pair
+    select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC
+    client.ask(select, SYNC)
+    woken, release = [], PgStream.release
+
+    def record_wakeup(stream, handled):
+        release(stream, handled)
+        woken.append(stream._waiter.done())
+
+    monkeypatch.setattr(PgStream, "release", record_wakeup)
+    client.ask(select, select)
+    client.ask(SYNC)  # The answer is sent before the release.
+    assert woken == [True, False]
+
+
+def test_the_idle_timeout_starts_when_a_batch_has_answered(pair):
+    _, _, (client, _) = pair
+    select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC
+    client.ask(frontend.query("SET idle_session_timeout = 50"), select, select)
+    assert b"C57P05" in client.reader.read()
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])

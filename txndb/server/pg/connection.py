@@ -344,12 +344,15 @@ class PgConnection:
         while True:
             if stream.gone:
                 raise GoneError  # The running statement was cancelled, so queued messages must not run either.
-            if not queue:
+            if not queue or stream.is_held:
                 turn = 0
-                if (bound := session.idle_timeout()) is not None:
-                    await self._wait_while_idle(bound)
-                    continue
-                self._is_idle = True
+                bound = session.idle_timeout()
+                if bound is not None:
+                    if not stream.is_held:
+                        await self._wait_while_idle(bound)
+                        continue
+                    stream.wake()  # The idle timeout starts when the hold ends.
+                self._is_idle = bound is None
                 await stream.wait()
                 self._is_idle = False
                 if stream.writing_paused:
@@ -361,9 +364,6 @@ class PgConnection:
                 await asyncio.sleep(0)
                 continue
             if not (self._was_declined or self._portals) and self._take_short_path():
-                await stream.wait_for_release()
-                if stream.writing_paused:
-                    await stream.drain()
                 continue
             self._was_declined = False
             if not self._skipping and (running := short_path.start_in_block()) is not None:

@@ -204,22 +204,16 @@ class PgStream(asyncio.Protocol):
         return self.queue.popleft()
 
     async def wait(self) -> None:
-        """Wait for messages or for `wake`. The queue must be empty."""
-        if self.gone:
-            raise GoneError
-        self._queued_bytes = 0
-        if self._reading_paused:
-            self._reading_paused = False
-            assert self._transport is not None
-            self._transport.resume_reading()
-        self._consumer.before_wait()
-        self._waiter = Wakeup()
-        await self._waiter
-        self._waiter = None
-
-    async def wait_for_release(self) -> None:
-        """Wait for the end of a hold."""
-        self._awaits_release = True
+        """Wait for messages or for `wake`. The queue must be empty, unless the stream is held."""
+        if not self.is_held:
+            if self.gone:
+                raise GoneError
+            self._queued_bytes = 0
+            if self._reading_paused:
+                self._reading_paused = False
+                assert self._transport is not None
+                self._transport.resume_reading()
+            self._consumer.before_wait()
         self._waiter = Wakeup()
         await self._waiter
         self._waiter = None
