@@ -30,12 +30,12 @@ venv: $(STAMP)
 $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
-$(STAMP): pyproject.toml constraints.txt | $(BIN)/pip
+$(STAMP): pyproject.toml constraints.txt txndb/versions.py | $(BIN)/pip
 	$(INSTALL) -e '.[dev]'
 	touch $@ $(BIN)/txndb
 
 # The demo needs txndb and its dependencies, but none of the tools for development.
-$(BIN)/txndb: pyproject.toml constraints.txt | $(BIN)/pip
+$(BIN)/txndb: pyproject.toml constraints.txt txndb/versions.py | $(BIN)/pip
 	$(INSTALL) -e .
 
 demo: $(BIN)/txndb
