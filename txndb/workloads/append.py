@@ -40,7 +40,8 @@ class Append:
         self.keys = ActiveKeys(rng.choice((2, 5, 8)), rng.choice((6, 20, 60)))
         self.length_max = rng.choice((2, 4, 6))
         self.past = rng.choice((0.0, 0.1))
-        self.performer = MicroOpRunner([rng.choice(self.kinds)(f"cells{i}") for i in range(_TABLES)])
+        tables = [rng.choice(self.kinds)(f"cells{i}") for i in range(_TABLES)]
+        self.performer = MicroOpRunner(tables, stall_p=rng.choice((0.0, 0.0, 0.5)))
         self._values = 0
 
     async def set_up(self, client: SqlClient) -> None:

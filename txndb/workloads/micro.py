@@ -9,6 +9,7 @@ count (rule K7). Undone values are recorded, and no client may ever see them.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Any, Final, TypeVar
@@ -23,6 +24,8 @@ Micro = list[Any]
 """A micro-operation: [f, key, value]."""
 _UNDEFINED_TABLE: Final = "42P01"
 _BEFORE_THE_DATABASE: Final = "22023"
+_STALL_S: Final = 1.5
+"""This is longer than `deadlock_timeout`, after which an older transaction wounds the holder of a lock (rule K9)."""
 PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"
 
 
@@ -52,10 +55,12 @@ class ActiveKeys:
 
 
 class MicroOpRunner:
-    """Runs micro-operations over tables; key k is row k // n of table k % n."""
+    """Runs micro-operations over tables; key k is row k // n of table k % n. With probability `stall_p`, a client
+    stalls before it rolls back its leading reads."""
 
-    def __init__(self, tables: list[Cells]) -> None:
+    def __init__(self, tables: list[Cells], stall_p: float = 0.0) -> None:
         self.tables = tables
+        self._stall_p = stall_p
         self._undone: set[int] = set()
         self._bogus = 0
 
@@ -94,6 +99,8 @@ class MicroOpRunner:
                 await client.statement("SAVEPOINT glance")
             for place, (micro, lock, undo) in enumerate(zip(micros, locks, undos, strict=True)):
                 if undone_at and place == undone_at:
+                    if self._stall_p and rng.random() < self._stall_p:
+                        await asyncio.sleep(_STALL_S)
                     await client.statement("ROLLBACK TO SAVEPOINT glance")
                 if undo:
                     await self._undo(client, micro)
