@@ -206,6 +206,37 @@ def test_q4_only_the_first_query_of_a_transaction_is_refused(tenants):
     assert tenants.seconds_for(holder, "COMMIT") < 0.05
 
 
+def test_k3_a_retry_that_is_refused_keeps_its_age(tenants):
+    """Seed 93284: each refusal made the transaction the youngest again, so it lost every deadlock."""
+    tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1", "ALTER ROLE ann SET txndb.max_queue_delay = 10")
+    (retrying, queued), (oldest, youngest) = tenants.sessions("ann", 2), tenants.sessions("bob", 2)
+
+    def deadlock(other):
+        tenants.ask(other, ADD.format(1))
+        tenants.ask(retrying, ADD.format(2))
+        running = tenants.start(other.execute(ADD.format(2))), tenants.start(retrying.execute(ADD.format(1)))
+        outcomes = [tenants.outcome(task) for task in running]
+        tenants.ask(other, "ROLLBACK")
+        tenants.ask(retrying, "ROLLBACK")
+        return outcomes
+
+    for session in (oldest, retrying, youngest):
+        tenants.ask(session, "BEGIN")
+    assert deadlock(oldest) == ["UPDATE 1", "40001"]
+    tenants.exhaust("ann")
+    tenants.start(queued.execute(SCAN))
+    tenants.world.wait(0.02)
+    assert tenants.ask(retrying, "BEGIN", SCAN, "ROLLBACK", "BEGIN") == [
+        "BEGIN",
+        "53000",
+        "ROLLBACK",
+        "BEGIN",
+    ]
+    tenants.admin("ALTER ROLE ann RESET ALL")
+    tenants.world.wait(3)
+    assert deadlock(youngest) == ["40001", "UPDATE 1"]
+
+
 @pytest.mark.parametrize("sql", [ADD.format(1), "UPDATE t SET v = v + 1 WHERE k < 2"])
 def test_a_waiting_statement_ends_with_a_cancel_a_timeout_or_its_session(tenants, sql):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1")

@@ -143,6 +143,8 @@ class Txn(ReadView, Protocol):
     """READ COMMITTED: wait for other such transactions instead of wounding them. Not to be set after a request."""
     is_batch: bool
     """Whether it runs independent statements of several sessions. Splitting by load takes that into account."""
+    is_retry: bool
+    """Whether it has inherited the age of an earlier attempt."""
     asking: int
     """The number of its unanswered lock request, or 0 if there is none."""
     newest_locked: Timestamp

@@ -349,7 +349,7 @@ class Transaction(Reads, Upgrading):
         self.passed: list[optimistic_scan.OptimisticPage] = []
         self.lock_wait_us = gateway.limits.lock_wait_us
         """How long a request waits for its locks; 0: no limit."""
-        self._is_replay = age is not None
+        self.is_retry = age is not None
         if age is not None and age[1] in gateway.lost_upgrades:
             self._foreseen = gateway.lost_upgrades.pop(age[1])
         gateway.register(self)
@@ -927,7 +927,7 @@ class Transaction(Reads, Upgrading):
         return bool(self.writes and self.buffered(start, end))
 
     def _may_scan_optimistically(self) -> bool:
-        if self._is_replay or self.no_wound or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
+        if self.is_retry or self.no_wound or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
             return False
         return len(self.passed) < optimistic_scan.PAGES_MAX
 

@@ -74,6 +74,31 @@ def test_lost_block_is_40001_and_its_age_is_kept() -> None:
     assert run_async(run()) == ("40001", True, True, [(5,)])
 
 
+@pytest.mark.parametrize(
+    ("begin", "end", "retry"),
+    [
+        ("BEGIN", "SELECT 1 / 0", "ROLLBACK AND CHAIN"),
+        ("BEGIN", "COMMIT", "BEGIN READ ONLY; SET TRANSACTION READ WRITE"),
+        ("SELECT 1", "SELECT 1 / 0", "SELECT 1; BEGIN"),
+        ("SELECT 1", "UPDATE t SET b = 0 WHERE a = 2", "SELECT 1; BEGIN"),
+    ],
+)
+def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
+    async def run():
+        db, session = await _with_table()
+        other, results = await db.session(), session.simple(f"{begin}; SELECT b FROM t WHERE a = 1; {end}")
+        await anext(results)
+        await anext(results)
+        age = session.transactions.current.txn.age
+        await other.execute("UPDATE t SET b = 99 WHERE a = 1")
+        with pytest.raises(RetryError):
+            [result async for result in results]
+        [result async for result in session.simple(retry)]
+        assert session.transactions.current.txn.age == age
+
+    run_async(run())
+
+
 def test_k4_error_in_a_lost_transaction_is_40001() -> None:
     async def run() -> str:
         db, session = await _with_table()

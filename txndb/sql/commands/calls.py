@@ -24,10 +24,10 @@ async def run_routine(
         await session.runner.materialize(block)
         return await _run(session, node, source, params, block, may_commit=False)
     transactions, call_stack = session.transactions, cast(Routines, session.env.routines).call_stack
-    commits, notice_count, age = call_stack.commits, len(session.notices), None
+    commits, notice_count = call_stack.commits, len(session.notices)
     for attempt in range(1, ATTEMPTS_MAX + 1):
-        own = transactions.open_implicit(age)
-        own.must_be_newest, age = attempt > 1, own.txn.age if own.txn is not None else None
+        own = transactions.open_implicit()
+        own.must_be_newest = attempt > 1
         try:
             result = await _run(session, node, source, params, own, may_commit=True)
             await transactions.commit_implicit()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from txndb.errors import RetryError, sql_error
+from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result
@@ -40,8 +40,9 @@ def _check_in_block(session: Session, what: str, chain: bool) -> None:
 
 def _chain(transactions: Transactions, ended: Block) -> None:
     """AND CHAIN: the next transaction begins at once, with the modes of the last."""
+    age = transactions.take_age(ended.read_only)
     transactions.current = transactions.new_block(
-        explicit=True, read_only=ended.read_only, isolation=ended.isolation
+        explicit=True, read_only=ended.read_only, age=age, isolation=ended.isolation
     )
 
 
@@ -56,12 +57,7 @@ async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block:
     if block.failed:
         await block.rollback()
     else:
-        try:
-            await transactions.commit(block)
-        except RetryError:
-            if block.txn is not None:
-                transactions.retry_age = block.txn.age
-            raise
+        await transactions.commit_or_keep_age(block)
     if node.chain:
         _chain(transactions, block)
     return Result("ROLLBACK" if block.failed else "COMMIT")

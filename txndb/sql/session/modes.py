@@ -44,8 +44,7 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
     if modes.as_of is not None:
         at = as_of_timestamp(context.services, context.env, modes.as_of, params)
         read_only = True
-    age, transactions.retry_age = transactions.retry_age, None
-    age = None if read_only else age
+    age = transactions.take_age(read_only)
     return transactions.new_block(
         explicit=True, read_only=read_only, age=age, at=at, isolation=modes.isolation
     )

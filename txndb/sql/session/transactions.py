@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from traceback import clear_frames
 from typing import Final, TypeVar, cast
 
-from txndb.errors import InternalError, RetryError, TxndbError
+from txndb.errors import InternalError, OverloadedError, RetryError, TxndbError
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraint_queue import run_deferred_checks
@@ -38,7 +38,7 @@ class Transactions:
         self.queries = queries
         self.current: Block | None = None
         self.retry_age: Age | None = None
-        """The age of a transaction that lost a conflict. The next BEGIN reuses it for the retry (rule K3)."""
+        """The age of a transaction that lost a conflict. The next one that may write takes it, as its retry (K3)."""
         self.inherited_age: Age | None = None
         """The age that the running statement had in the batch that it has left."""
         self._lent: Block | None = None
@@ -100,9 +100,22 @@ class Transactions:
         block.limit_waits(self.context.waits.lock_us, self.context.waits.deadlock_us)
         return block
 
-    def open_implicit(self, age: Age | None = None) -> Block:
+    def take_age(self, read_only: bool) -> Age | None:
+        """Return the age that a new transaction inherits. A read-only one needs none, and leaves it to the next."""
+        if read_only:
+            return None
+        age, self.retry_age = self.retry_age, None
+        return age
+
+    def keep_age(self, block: Block) -> None:
+        """Keep the age of a transaction that the client is expected to retry."""
+        if block.txn is not None:
+            self.retry_age = block.txn.age
+
+    def open_implicit(self) -> Block:
         """Open the transaction that a batch or a query string shares."""
-        block = self.current = self.new_block(read_only=self.context.reads_only, age=age)
+        read_only = self.context.reads_only
+        block = self.current = self.new_block(read_only=read_only, age=self.take_age(read_only))
         block.start_settings = dict(self.context.settings.values)
         return block
 
@@ -181,8 +194,15 @@ class Transactions:
             except BaseException:
                 await self.drop_implicit()
                 raise
-            await self.commit(self.leave(keep_settings=True))
-            self.retry_age = None
+            await self.commit_or_keep_age(self.leave(keep_settings=True))
+
+    async def commit_or_keep_age(self, block: Block) -> None:
+        """Commit a transaction that the server cannot retry by itself."""
+        try:
+            await self.commit(block)
+        except RetryError:
+            self.keep_age(block)
+            raise
 
     async def drop_implicit(self) -> None:
         """Roll back the implicit transaction of a failed batch or query string."""
@@ -214,8 +234,9 @@ class Transactions:
         self.context.identity.withhold(error)  # before SET LOCAL ROLE ends
         if isinstance(error, RetryError):
             block.dead = True
-            if block.txn is not None:
-                self.retry_age = block.txn.age
+            self.keep_age(block)
+        elif isinstance(error, OverloadedError) and block.txn is not None and block.txn.is_retry:
+            self.keep_age(block)
         block.failed = True
         if not block.explicit:
             await self.drop_implicit()
