@@ -1,5 +1,7 @@
 """Jobs on three simulated nodes, whose claims last 2 s and whose backups have a file for every page."""
 
+import asyncio
+
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
@@ -121,6 +123,29 @@ def test_a_backup_resumes_on_another_node_after_its_versions_would_have_been_col
         assert int(resumed[0][-13:-7]) >= len(written) - 1 > 2
         world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' WITH {KEY}")
         assert values(world) == [(0, ROWS)]
+
+
+def test_a_stalled_collector_spares_the_versions_of_a_backup_that_began_meanwhile(monkeypatch):
+    """Seed 94038: the round combined protected timestamps from before its stall with the time after it."""
+
+    async def stall(collector):
+        stalled.add(collector)
+        await resumed.wait()
+        return []
+
+    world, stalled, resumed = filled(), set(), asyncio.Event()
+    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._read_retired", stall)
+    world.wait(3)
+    assert stalled
+    _, task, job_id = halfway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+    task.cancel()
+    world.hosts[1].kill()
+    world.at(1, f"PAUSE JOB {job_id}", "UPDATE t SET v = 1")
+    world.wait(8)
+    resumed.set()
+    world.wait(1)
+    world.at(1, f"RESUME JOB {job_id}")
+    assert outcome(world, job_id) == ("succeeded", 2)
 
 
 def test_a_backup_and_a_restore_resume_between_the_versions_of_a_row(monkeypatch):

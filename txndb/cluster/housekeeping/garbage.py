@@ -60,6 +60,8 @@ class GarbageCollector:
         self._node = node
         self._running = False
         self._holds: list[ProtectedTimestamp] | None = None
+        self._holds_read_us = 0
+        """The wall time just before `_holds` was read. It says nothing about timestamps that were protected later."""
         self._protected: int | None = 0
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
@@ -80,6 +82,7 @@ class GarbageCollector:
             await self._protect_snapshots()
             if not list(self._node.store.leaders()):
                 return
+            self._holds_read_us = self._node.env.time.wall_us()
             self._holds = await self._read_holds()
             retired = await self._read_retired()
             for replica in list(self._node.store.leaders()):
@@ -146,7 +149,7 @@ class GarbageCollector:
     def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the GC threshold. Versions that a job reads stay, and those kept for the next incremental backup stay
         up to a limit. While the protected timestamps are unknown, all versions stay that they could protect."""
-        limits = self._node.limits
+        limits, now_us = self._node.limits, min(now_us, self._holds_read_us)
         usual, least = (
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
         )
