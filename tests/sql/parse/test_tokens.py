@@ -168,3 +168,10 @@ def test_is_complete(sql: str, complete: bool) -> None:
 def test_split_statements() -> None:
     sql = " select ';' ;; -- ;\n select $$;$$ ; /* ; */ "
     assert [sql[a:b] for a, b in split_statements(sql)] == ["select ';'", "select $$;$$"]
+
+
+@pytest.mark.parametrize("prefix", ["", "E", "N"])
+@pytest.mark.parametrize("comment", ["-- the customers' rows", "-" * 72])
+def test_a_comment_on_the_next_line_does_not_continue_a_string(prefix: str, comment: str) -> None:
+    sql = f"{prefix}'paid'\n  {comment}\n  and id -- not the admins'\n"
+    assert [token.value for token in tokenize(sql)] == ["paid", "and", "id", ""]
