@@ -72,6 +72,8 @@ LATE_STATISTICS_BYTES_MAX: Final = LOG_RESERVE_BYTES // 4
 LOG_SEGMENTS_MAX: Final = 8
 """Above this many segments, short log tails that pin the oldest are rewritten."""
 LOG_REWRITE_BYTES_MAX: Final = 1024 * 1024
+LOG_BYTES_MAX: Final = 512 * 1024 * 1024
+"""A compaction deletes the segments before this many of the log's newest bytes, whatever followers lack (rule P8)."""
 LOG_COMPACT_EVERY_US: Final = 5_000_000
 """How often a node checks whether its replicas' logs can be truncated."""
 LOG_TRUNCATE_ENTRIES_MIN: Final = 256

@@ -18,7 +18,7 @@ import msgspec
 from txndb.clock import Clock, TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.node import Node
-from txndb.cluster.options import NodeOptions
+from txndb.cluster.options import NodeOptions, RaftOptions
 from txndb.cluster.replicas.opening import reconcile_store
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.cluster.replicas.store import Store
@@ -50,7 +50,7 @@ from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.storage.raftlog import RaftLog
+from txndb.storage.raftlog import Options, RaftLog
 
 T = TypeVar("T")
 TERM = 6
@@ -157,7 +157,8 @@ class RecordingEngine(MemoryEngine):
 class StoreWorld:
     """The store with everything around it (its `Environment` and its `StoreNode`)."""
 
-    def __init__(self, *ranges: RangeDescriptor) -> None:
+    def __init__(self, *ranges: RangeDescriptor, options: RaftOptions = RaftOptions()) -> None:
+        self.options = options
         self.loop = VirtualLoop()
         self.time: TimeSource = HandTime(self.loop)
         self.rand: Rand = Middle()
@@ -195,11 +196,23 @@ class StoreWorld:
     async def _open(self) -> Store:
         self.starts += 1
         rand_bytes = Random(self.starts).randbytes
-        log = RaftLog.open(self.log_disk, STORE_ID, create=self.starts == 1, rand_bytes=rand_bytes)
+        sizes = Options(
+            segment_bytes=self.options.segment_bytes, rewrite_bytes_max=self.options.segment_bytes // 16
+        )
+        log = RaftLog.open(
+            self.log_disk, STORE_ID, create=self.starts == 1, rand_bytes=rand_bytes, options=sizes
+        )
         if self.starts > 1:
             reconcile_store(self.engine, log)
         store = Store(
-            self, self, self.engine, log, Clock(self.time), NodeId(2), lambda program: lambda value: True
+            self,
+            self,
+            self.engine,
+            log,
+            Clock(self.time),
+            NodeId(2),
+            lambda program: lambda value: True,
+            self.options,
         )
         self.store = store
         store.load()

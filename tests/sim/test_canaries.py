@@ -95,3 +95,10 @@ def test_with_a_workload_chosen_its_own_checker_is_seen_to_notice() -> None:
     done = CliRunner().invoke(main, asked)
     assert done.exit_code == 0
     assert "| checker of unique-ids |" in done.stdout
+
+
+def test_a_log_that_an_idle_range_keeps_is_noticed() -> None:
+    request = Request()
+    seeds = [seed for seed in range(19, 100) if request.options(seed).raft.log_bytes_max < 100_000]
+    results = list(hunt(Canary("P8", "broken"), request, seeds, catches=1))
+    assert results[-1].by == "size of the Raft log"

@@ -148,6 +148,9 @@ class Driver:
             replica.tombstone(model.replica_id)
             self.now.tombstones[range_id] = model.replica_id
             self.now.replicas[range_id] = ReplicaModel(model.replica_id + 1)
+        elif choice == 19 and model.terms:
+            self.log.move_entries(replica)
+            self.log.request_drop()
 
     def _append(self, range_id: int, model: ReplicaModel) -> None:
         first = model.last + 1

@@ -14,6 +14,7 @@ from txndb.limits import (
     ELECTION_MIN_US,
     GC_EVERY_US,
     HEARTBEAT_US,
+    LOG_BYTES_MAX,
     LOG_COMPACT_EVERY_US,
     LOG_KEEP_BYTES,
     LOG_KEEP_ENTRIES,
@@ -42,6 +43,12 @@ class RaftOptions(msgspec.Struct, frozen=True):
     heartbeat_us: int = HEARTBEAT_US
     election_min_us: int = ELECTION_MIN_US
     election_max_us: int = ELECTION_MAX_US
+    log_bytes_max: int = LOG_BYTES_MAX
+
+    @property
+    def recent_log_bytes(self) -> int:
+        """A log with entries before this many of the store's newest bytes is truncated, however short it is."""
+        return self.log_bytes_max // 8
 
 
 class NodeOptions(msgspec.Struct, frozen=True):

@@ -127,6 +127,7 @@ class Replica:
         self.out: Outbox = []
         """The outputs, in order. The driver takes them after each step."""
         self.proposed_bytes = 0
+        self.is_sending_snapshot = False
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8); 0: at any rate."""
         raft.handover_payload = self._handover_payload

@@ -163,6 +163,7 @@ CANARIES: Final = tuple(
         ("P4", "a snapshot is installed without a note in the log before", ("power_in_install",)),
         ("P5", "the right half of a split begins before the engine is durable", POWER),
         ("P6", "recovery does not sync the tail it found in the page cache", POWER),
+        ("P8", "the entries of an idle range keep all later log segments"),
         ("B5", "a leader counts itself, and applies, before its own sync", ("power_in_io",)),
         ("torn-tail", "recovery accepts a torn flush at the end of the log", POWER),
         (
@@ -252,6 +253,7 @@ def catcher(request: Request, report: Report) -> str:
         ("promises: ", "promises of leaseholders"),
         ("placement: ", "rules of placement"),
         ("admission: ", "rules of admission"),
+        ("log size: ", "size of the Raft log"),
         ("log matching", "Raft's log matching"),
         ("replicas of range", "replica comparison"),
         ("not within", "progress"),

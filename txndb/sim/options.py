@@ -542,6 +542,7 @@ def _draw_raft(rng: Random) -> RaftOptions:
         append_bytes_max=rng.choice((1, 1, 2_000, usual.append_bytes_max)),
         **rng.choice((QUICK_ELECTIONS, WIDE_ELECTIONS, {})),
     )
+    drawn = msgspec.structs.replace(drawn, log_bytes_max=4 * drawn.segment_bytes)
     short = drawn.keep_entries < usual.keep_entries
     return msgspec.structs.replace(drawn, keep_bytes=100 * drawn.keep_entries if short else usual.keep_bytes)
 

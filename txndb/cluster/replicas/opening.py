@@ -5,7 +5,7 @@ from __future__ import annotations
 from txndb.cluster.environment import Environment
 from txndb.errors import CorruptionError
 from txndb.ids import RangeId
-from txndb.limits import LOG_RESERVE_BYTES, LOG_SEGMENT_BYTES
+from txndb.limits import LOG_RESERVE_BYTES, LOG_REWRITE_BYTES_MAX, LOG_SEGMENT_BYTES
 from txndb.ranges import keys
 from txndb.ranges.state import delete_state, read_applied, read_marker
 from txndb.storage.engine import Engine, WriteBatch
@@ -28,7 +28,11 @@ def open_log(
     def rand_bytes(count: int) -> bytes:
         return bytes(env.rand.randrange(256) for _ in range(count))
 
-    options = Options(segment_bytes=segment_bytes, reserve_bytes=reserve_bytes)
+    options = Options(
+        segment_bytes=segment_bytes,
+        rewrite_bytes_max=LOG_REWRITE_BYTES_MAX * segment_bytes // LOG_SEGMENT_BYTES,
+        reserve_bytes=reserve_bytes,
+    )
     return RaftLog.open(env.log_disk, store_id, create=create, rand_bytes=rand_bytes, options=options)
 
 

@@ -66,8 +66,10 @@ class SnapshotSender:
                 replica, index = self.waiting.pop(key), 0
                 try:
                     if _is_due(replica, key[1]):
+                        replica.is_sending_snapshot = True
                         index = await self._send(replica, key[1])
                 finally:
+                    replica.is_sending_snapshot = False
                     replica.pace_bytes_per_s = 0
                     self._report(replica, key[1], index)
         finally:

@@ -12,6 +12,7 @@ Invariants:
 3. A log is truncated only below an index that is durable in the engine: applied read first, then synced, then cut (P3).
 4. No key belongs to two replicas here, including partial snapshots and replicas being created or destroyed (P5).
 5. A replica's tombstone is synced before its data is deleted (G5). After a merge the engine is synced first (P3).
+6. A compaction deletes the segments that were beyond the log's size limit when it began, if the disk has room (P8).
 
 It knows ranges, not routing; `txndb.cluster.node` owns it and gives it the network.
 """
@@ -38,6 +39,7 @@ from txndb.limits import (
     HEARTBEAT_MISSED_US,
     HEARTBEAT_US,
     LATE_STATISTICS_BYTES_MAX,
+    LOG_ROOM_BYTES_MIN,
     LOG_TRUNCATE_BYTES_MIN,
 )
 from txndb.raft.core import Raft
@@ -92,6 +94,7 @@ from txndb.ranges.state import (
 )
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import RaftLog
+from txndb.storage.raftlog.log import DROP_FLUSHES_MAX
 
 WAKE_MIN_US = 50
 EARLY_APPENDS_MAX = 20
@@ -239,6 +242,8 @@ class Store:
         self.stalled_s = 0.0
         self.compactions = 0
         """How many calls of `compact` are running."""
+        self.compactions_completed = 0
+        """How many of them have brought the log within its size limit."""
         self.flush_count = 0
         self.applied_count = 0
         self.elections_won = self.leases_lost = 0
@@ -915,15 +920,35 @@ class Store:
     # -- upkeep --------------------------------------------------------------------------------------------
 
     async def compact(self) -> None:
-        """Truncate logs below what is durable in the engine (P3), and write memtables out when they have grown."""
+        """Truncate logs below what is durable in the engine (P3), write memtables out when they have grown, and delete
+        old segments (P8)."""
         self.compactions += 1
         try:
-            await self._compact()
+            recent = self.log.oldest_segment_within(self._raft_options.recent_log_bytes)
+            limit = self.log.oldest_segment_within(self._raft_options.log_bytes_max)
+            await self._truncate_logs(recent, limit)
+            is_within_limit = await self._move_entries_before(limit)
+            for _ in range(DROP_FLUSHES_MAX):
+                if self.log.request_drop():
+                    await self.flush()
+            if is_within_limit:
+                self.compactions_completed += 1
         finally:
             self.compactions -= 1
 
-    async def _compact(self) -> None:
-        points = {slot: self._truncation_point(slot) for slot in self.slots.values()}
+    async def _move_entries_before(self, limit: int) -> bool:
+        """Rewrite the logs that truncation has left in segments before `limit`, such as that of a range without a
+        quorum. Return whether the disk had room for all of them."""
+        room_bytes = self.free_bytes - LOG_ROOM_BYTES_MIN
+        for log in self.log.logs_with_entries_before(limit):
+            if not log.dead and log.has_entries_before(limit) and log.log_bytes() <= room_bytes:
+                room_bytes -= log.log_bytes()
+                self.log.move_entries(log)
+                await self.flush()
+        return not self.log.logs_with_entries_before(limit)
+
+    async def _truncate_logs(self, recent: int, limit: int) -> None:
+        points = {slot: self._truncation_point(slot, recent, limit) for slot in self.slots.values()}
         grown = {slot: point for slot, point in points.items() if point is not None}
         if not grown and not self.engine.needs_flush():
             return
@@ -945,13 +970,15 @@ class Store:
         """Make the applied state durable in the engine before the logs are truncated below it (P3)."""
         await self.env.engine_io.run(self.engine.sync)
 
-    def _truncation_point(self, slot: Slot) -> tuple[int, int] | None:
+    def _truncation_point(self, slot: Slot, recent: int, limit: int) -> tuple[int, int] | None:
+        """Return the index and term up to which a log should be truncated now. Entries before the segment `recent`
+        stay only for followers. Those before the segment `limit` stay only while a snapshot is being sent (G8)."""
         replica = slot.replica
         state = replica.state
         if state is None or slot.installing is not None:
             return None
         index, log, options = state.applied_index, slot.log, self._raft_options
-        if not self._is_worth_truncating(log, index):
+        if not self._is_worth_truncating(log, index, recent):
             return None
         if replica.raft.role is Role.LEADER:
             kept = log.longest_tail(options.keep_bytes) - 1
@@ -961,13 +988,17 @@ class Store:
                 # A follower is silent while it installs a snapshot.
                 answers = peer.active_us > heard_us or peer.state == "snapshot"
                 index = min(index, max(peer.match, kept if answers else silent))
-        return (index, log.term(index)) if self._is_worth_truncating(log, index) else None
+        if not replica.is_sending_snapshot:
+            index = max(index, min(log.last_index_before(limit), state.applied_index))
+        return (index, log.term(index)) if self._is_worth_truncating(log, index, recent) else None
 
-    def _is_worth_truncating(self, log: Any, index: int) -> bool:
+    def _is_worth_truncating(self, log: Any, index: int, recent: int) -> bool:
         count: int = index - log.first_index()
         if count >= self._raft_options.truncate_entries_min:
             return True
-        return count >= 0 and log.longest_tail(LOG_TRUNCATE_BYTES_MIN) > log.first_index()
+        return count >= 0 and (
+            log.has_entries_before(recent) or log.longest_tail(LOG_TRUNCATE_BYTES_MIN) > log.first_index()
+        )
 
     def check_engine(self, period_s: float) -> None:
         """Stall writes while the engine is behind: followers take no data, and leaseholders park commits until the

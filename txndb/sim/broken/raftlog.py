@@ -44,6 +44,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "P1": [Variant(RaftLog, "begin_flush", _begin_flush_without_sync)],
     "P2": [Variant(ReplicaLog, "rewrite_state", lambda replica, below: None)],
     "P6": [Variant(RaftLog, "_begin", _during(RaftLog._begin, Variant(PendingFlush, "_sync", _no_sync)))],
+    "P8": [Variant(RaftLog, "oldest_segment_within", lambda log, size: 0)],
     "torn-tail": [
         Variant(
             recovery,

@@ -275,6 +275,10 @@ class SimDisk:
         """What a file holds, as a process would read it."""
         return bytes(self._entries[name].cache)
 
+    def sizes(self) -> dict[str, int]:
+        """Return the length of each file. This is not an operation of the disk, so it never fails."""
+        return {name: len(inode.cache) for name, inode in self._entries.items()}
+
     def misdirect(self, target: _Inode, data: bytes, offset: int) -> None:
         """Write `data` to a random sector of a random file. The intended file is only extended."""
         names = sorted(self._entries)

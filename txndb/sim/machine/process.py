@@ -24,6 +24,7 @@ from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
+from txndb.sim.watchers.log_size import LogSizeWatch
 from txndb.sim.watchers.moments import PollSchedule
 from txndb.sim.watchers.placement import shared_machine
 from txndb.sim.watchers.promises import WatchedReplica
@@ -54,6 +55,7 @@ class NodeCore:
     def __init__(self, node: Node, env: SimEnvironment) -> None:
         self.node = node
         self._env = env
+        self._log_size = LogSizeWatch(node.options.raft.log_bytes_max)
         self._locked = env.host.shared.moments.locked[f"n{env.host.machine}"]
 
     async def start(self, join: list[str], advertise: str) -> None:
@@ -158,6 +160,7 @@ class NodeCore:
 
     def validate(self) -> None:
         self.node.validate()
+        self._log_size.check(self.node.store, self._env.host.disk)
         if self.node.placement.consistency.differing_count:
             raise InternalError("a check has found replicas that differ")
         if TIER in self.node.options.locality and (wrong := shared_machine(self.node)):

@@ -1,7 +1,7 @@
 """The Raft log of a store: append-only segment files shared by all ranges of a node, with group commit.
 
 Replicas queue records (`ReplicaLog`); a flush writes everything queued with one write and one fdatasync. The rules are
-P1, P2, P6 and P7 of the storage chapter; `format` has the bytes, `recovery` the opening.
+P1, P2 and P6 to P8 of the storage chapter; `format` has the bytes, `recovery` the opening.
 
     loop thread   log.begin_flush() ─► pending           … queues go on filling …        log.end_flush(pending)
     worker                              pending.run(): write, fdatasync, sync the directory, unlink
@@ -57,6 +57,8 @@ from txndb.storage.raftlog.replica import RecordQueue, ReplicaLog
 RESERVE_NAME: Final = "reserve"
 FLOOR_CHECK_FLUSHES: Final = 64
 """After truncations, the floor is checked again at most once in this many flushes."""
+DROP_FLUSHES_MAX: Final = 3
+"""One flush finishes an earlier drop, the next rewrites state records, and the last raises the floor (P2)."""
 FILLS_PER_SEGMENT: Final = 64
 """A segment grows in this many steps, by zeros that small flushes overwrite. Their syncs then write no metadata."""
 
@@ -85,7 +87,7 @@ class Options:
 class Segment:
     """An open or openable segment file."""
 
-    __slots__ = ("chain", "end", "file", "filled", "magic", "number")
+    __slots__ = ("chain", "end", "file", "filled", "magic", "moved_bytes", "number")
 
     def __init__(self, number: int, magic: bytes, chain: int) -> None:
         self.number = number
@@ -94,7 +96,9 @@ class Segment:
         """The body CRC of the last flush, or the header's CRC: the seed of the next."""
         self.end = SEGMENT_HEADER_BYTES
         self.filled = 0
-        """The length of the file, as far as this process has written it. Beyond `end` it holds zeros."""
+        """The length of the file. Beyond `end`, a segment that this process has written holds zeros."""
+        self.moved_bytes = 0
+        """The size of the entries that `move_entries` has put here."""
         self.file: File | None = None
 
 
@@ -182,6 +186,8 @@ class RaftLog:
         self._floor_after = 0
         """The floor may rise to `_floor_wanted` once flush `_floor_after` is durable."""
         self._floor_checked = 0
+        self._is_drop_requested = False
+        self._moved_bytes_queued = 0
         self._cached: deque[tuple[ReplicaLog, int, int]] = deque()
         self._cached_bytes = 0
         self._verified: tuple[int, bytes] = (0, b"")
@@ -226,8 +232,9 @@ class RaftLog:
         numbers = recovery.segment_numbers(self.disk)
         body, count, previous, chain = b"", 0, Position(0, 0), 0
         if recovered is not None:
-            for number in recovered.segments:
+            for number, size in recovered.segments.items():
                 self._segments[number] = Segment(number, b"", 0)
+                self._segments[number].filled = size
             self._replicas = {replica.range_id: replica for replica in replay.replicas.values()}
             self._tombstones, self._tombstone_segments = replay.tombstones, replay.tombstone_segments
             self.floor, self.durable = recovered.floor, recovered.flush_number
@@ -294,7 +301,7 @@ class RaftLog:
 
     def has_queued(self) -> bool:
         """Whether something waits for the next flush."""
-        return bool(self._queue.count or self._queue.dirty)
+        return bool(self._queue.count or self._queue.dirty or self._is_drop_requested)
 
     def barrier(self) -> int:
         """The flush after whose completion everything queued so far is durable (compare with `durable`)."""
@@ -316,6 +323,9 @@ class RaftLog:
         if self._floor_wanted and self._floor_after <= self.durable:
             self.floor, self._floor_wanted = self._floor_wanted, 0
         self._maintain_floor(segment.number)
+        self._is_drop_requested = False
+        segment.moved_bytes += self._moved_bytes_queued
+        self._moved_bytes_queued = 0
         at = segment.number << 32 | segment.end
         caches = [(replica, replica.last_index(), replica.place(at)) for replica in list(queue.dirty)]
         for range_id in self._tombstones_queued:
@@ -394,7 +404,41 @@ class RaftLog:
                 segment.file.close()
                 segment.file = None
 
-    # ---- dropping segments (P2)
+    # ---- dropping segments (P2, P8)
+
+    def oldest_segment_within(self, size: int) -> int:
+        """Return where the newest segments that fit into `size` bytes begin. The last segment is always among them.
+        Moved entries do not count, or else moving them would be a reason to move them again."""
+        oldest = next(reversed(self._segments))
+        for segment in reversed(self._segments.values()):
+            size -= segment.filled - segment.moved_bytes
+            if size < 0:
+                break
+            oldest = segment.number
+        return oldest
+
+    def logs_with_entries_before(self, segment: int) -> list[ReplicaLog]:
+        """Return the logs that pin an older segment."""
+        return [replica for replica in self._replicas.values() if replica.has_entries_before(segment)]
+
+    def move_entries(self, replica: ReplicaLog) -> None:
+        """Queue all entries of a log again, however many there are, to release the segments that they pin."""
+        self._moved_bytes_queued += replica.log_bytes()
+        replica.rewrite_entries()
+
+    def moved_bytes(self) -> int:
+        """Return how much of the log consists of moved entries."""
+        return sum(segment.moved_bytes for segment in self._segments.values())
+
+    def request_drop(self) -> bool:
+        """Return whether nothing pins the oldest sealed segment. If so, the next flush takes a step towards deleting
+        it, even if no record is queued. `DROP_FLUSHES_MAX` such steps delete all segments that are free now."""
+        oldest = next(iter(self._segments))
+        if len(self._segments) == 1 or self.logs_with_entries_before(oldest + 1):
+            return False
+        self._floor_checked = 0
+        self._is_drop_requested = True
+        return True
 
     def _maintain_floor(self, current: int) -> None:
         """Queue the rewrites that let the floor rise: the state records of the segments to be dropped, and short tails

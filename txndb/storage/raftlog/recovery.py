@@ -50,9 +50,9 @@ from txndb.storage.raftlog.replica import ReplicaLog
 
 
 class Recovered(msgspec.Struct):
-    """The result of recovery. `segments` are the chain's numbers from the floor up to the attested position."""
+    """The result of recovery. `segments` has the file size of each segment from the floor to the attested position."""
 
-    segments: list[int]
+    segments: dict[int, int]
     attested: Position
     attested_chain: int
     tail: bytes
@@ -164,12 +164,12 @@ def read(disk: Disk, store_id: bytes | None, replay: Replay) -> Recovered | None
         raise CorruptionError(
             f"the raft log's file {segment_name(head.number)} does not attest what it follows"
         )
-    result = Recovered([], attested, head.header.previous_chain, b"", 0, floor, head.flushes[-1].number, 0)
+    result = Recovered({}, attested, head.header.previous_chain, b"", 0, floor, head.flushes[-1].number, 0)
     tail: list[bytes] = []
     for number, end, last_crc in chain:
         segment = head if number == head.number else _load_sealed(disk, store_id, number, end, last_crc)
         if segment.number < head.number or attested.segment == head.number:
-            result.segments.append(number)
+            result.segments[number] = len(segment.data)
         for flush in segment.flushes:
             result.record_count += flush.count
             if number == head.number and Position(number, flush.offset) >= attested:

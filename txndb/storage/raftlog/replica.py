@@ -16,6 +16,7 @@ Driven by the node's loop thread only.
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -162,6 +163,14 @@ class ReplicaLog:
                 break
             index -= 1
         return index + 1
+
+    def last_index_before(self, segment: int) -> int:
+        """Return the last index that is stored in an older segment, or the truncation index if there is none."""
+        return self._start + bisect_left(self._at, segment << 32) - 1
+
+    def has_entries_before(self, segment: int) -> bool:
+        """Return whether the log pins an older segment."""
+        return self.last_index_before(segment) >= self._start
 
     # ---- queueing
 

@@ -1,0 +1,35 @@
+"""Checks the size of a node's Raft log against the files on its disk (rule P8).
+
+The watcher notes which segments are sealed. After the node's next compaction, those that still exist must fit into the
+limit. It counts compactions instead of seconds, because disks stall and processes are paused.
+"""
+
+from __future__ import annotations
+
+from txndb.cluster.replicas.store import Store
+from txndb.errors import InternalError
+from txndb.sim.machine.disk import SimDisk
+
+
+class LogSizeWatch:
+    """Watches the log of one process."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._sealed: list[str] = []
+        self._compactions_completed = 0
+
+    def check(self, store: Store, disk: SimDisk) -> None:
+        """Raise `InternalError` if a compaction since the last call has left too much of the log."""
+        if store.compactions:
+            return
+        sizes = disk.sizes()
+        if store.compactions_completed > self._compactions_completed:
+            kept_bytes = sum(sizes.get(name, 0) for name in self._sealed)
+            allowed_bytes = self._bytes_max + store.log.moved_bytes()
+            if kept_bytes > allowed_bytes:
+                raise InternalError(
+                    f"log size: a compaction kept {kept_bytes} bytes, but the limit is {allowed_bytes}"
+                )
+        self._compactions_completed = store.compactions_completed
+        self._sealed = sorted(name for name in sizes if name.endswith(".log"))[:-1]
