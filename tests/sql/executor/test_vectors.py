@@ -248,3 +248,31 @@ def test_stored_entries_stay_what_they_are():
     table = TableDesc(100, 1, 1, "t", columns, 2, IndexDesc(1, "p", (0,), (False,), True), True, (index,))
     ((key, value),) = TableCodec(table).inverted[0].keys((7, embeddings.make([127, -3]))).items()
     assert (key.hex(), value.hex()) == ("102964290229012907", "92c4060000803f7ffdc4022907")
+
+
+@pytest.mark.parametrize(
+    ("operator", "operator_class"), [("<->", "l2"), ("<=>", "cosine"), ("<#>", "ip"), ("<+>", "l1")]
+)
+@pytest.mark.parametrize("dimensions", [2, 67])
+def test_further_sort_keys_decide_among_equal_vectors(operator, operator_class, dimensions):
+    random = Random(dimensions)
+    vectors = [str([random.uniform(-1, 1) for _ in range(dimensions)]) for _ in range(4)]
+
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE EXTENSION vector")
+        await session.execute(f"CREATE TABLE t (id serial PRIMARY KEY, v vector({dimensions}))")
+        for vector, copies in zip(vectors, (41, 151, 3, 0), strict=True):
+            await session.execute(f"INSERT INTO t (v) SELECT '{vector}' FROM generate_series(1, {copies})")
+        for step in ("ANALYZE t", f"CREATE INDEX ON t USING hnsw (v vector_{operator_class}_ops)"):
+            await session.execute(step)
+            for vector in vectors:
+                query = f"SELECT id FROM t ORDER BY (v {operator} '{vector}')"
+                for rest in (
+                    ", id DESC LIMIT 3",
+                    ", id DESC LIMIT 3 OFFSET 2",
+                    " FETCH FIRST 2 ROWS WITH TIES",
+                ):
+                    assert await rows(session, query + rest) == await rows(session, f"{query} + 0{rest}")
+
+    run_async(run())

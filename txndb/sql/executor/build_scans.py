@@ -135,7 +135,16 @@ class ScanBuilder:
             assert isinstance(index, VectorCodec) and program is not None
             vectors = batch_project(self.gen(node), (search.vector,))
             fetcher = self._fetcher(node.filters)
-            return VectorIndexScan(values, index, table.primary.prefix, program, fetcher, vectors, otherwise)
+            return VectorIndexScan(
+                values,
+                index,
+                table.primary.prefix,
+                program,
+                fetcher,
+                vectors,
+                otherwise,
+                needs_ties=search.needs_ties,
+            )
         if not (self.reads_all and self.index.primary and isinstance(search.vector, Col)):
             return otherwise
         asked = Nearest(node.layout[search.vector.id], search.operator)

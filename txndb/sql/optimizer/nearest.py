@@ -35,7 +35,7 @@ def nearest_search(node: lo.Sort, limit: tuple[Expr, ...]) -> NearestSearch | No
     assert isinstance(first.expr, Call)
     for vector, query in (first.expr.args, first.expr.args[::-1]):
         if columns_of(vector) and not columns_of(query):
-            return NearestSearch(first.expr.name, vector, query, limit)
+            return NearestSearch(first.expr.name, vector, query, limit, needs_ties=len(node.items) > 1)
     return None
 
 

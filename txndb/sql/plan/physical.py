@@ -122,6 +122,8 @@ class NearestSearch(msgspec.Struct, frozen=True, eq=False):
     query: Expr
     limit: tuple[Expr, ...]
     index: IndexDesc | None = None
+    needs_ties: bool = False
+    """Whether further sort keys choose among the rows that are as far as the last one."""
 
 
 class IndexRange(msgspec.Struct, frozen=True):

@@ -25,6 +25,8 @@ NEAREST_MAX: Final = 10_000
 CANDIDATES_MAX: Final = 20_000
 EF_SEARCH_OF_ALL: Final = 400
 """At this value of `hnsw.ef_search` a search reads all lists. At a lower one it reads its share of them."""
+_ROUNDING: Final = 1e-6
+"""Distances that differ by less than this fraction may be equal but for rounding."""
 _entries: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 
 
@@ -61,7 +63,7 @@ class VectorIndexScan(Operator):
     """The approximate search: it ranks the entries of the nearest lists by their codes, and fetches rows in that order.
 
     It stops when the next code is farther than the k-th row, by more than any code has been wrong so far, that of
-    the query included. If the candidates run out first, because of the filter or because codes are too coarse,
+    the query included. If the candidates run out first, because of the filter, coarse codes or many ties,
     the exact search answers."""
 
     values: Values
@@ -72,6 +74,7 @@ class VectorIndexScan(Operator):
     vectors: Batch
     """Computes the indexed vectors of rows."""
     exact: Operator
+    needs_ties: bool
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         wanted = _wanted(x, self.values)
@@ -110,6 +113,12 @@ class VectorIndexScan(Operator):
         estimates = nearest.measure([code for code, _ in entries]).tolist() if entries else []
         return sorted(zip(estimates, (self.primary_prefix + key for _, key in entries), strict=True))[:count]
 
+    def _is_beyond(self, estimate: float, error: float, last: float) -> bool:
+        """Return whether rows with this estimated distance cannot displace the last row of the result."""
+        if self.needs_ties:
+            return estimate - error > last + _ROUNDING * (abs(estimate) + error)
+        return estimate - error >= last
+
     async def _search(self, x: ExecContext, query: bytes, count: int) -> Rows | None:
         most = min(CANDIDATES_MAX, (count + 8) * (8 if self.fetcher.keep is None else 64))
         candidates = await self._candidates(x, query, most)
@@ -126,6 +135,6 @@ class VectorIndexScan(Operator):
                     error = max(error, *(abs(a - b) for a, b in zip(estimates, measured, strict=True)))
                     found, distances = found + rows, sorted(distances + measured)
             if len(found) >= count and distances[count - 1] < inf:
-                if at == len(candidates) < most or piece[-1][0] - error >= distances[count - 1]:
+                if at == len(candidates) < most or self._is_beyond(piece[-1][0], error, distances[count - 1]):
                     return found
         return None
