@@ -56,3 +56,33 @@ def test_they_reveal_nothing_of_columns_that_may_not_be_read():
             assert (await error_of(user, f"SELECT n, {column} FROM t")).code == "42501"
 
     run_async(run())
+
+
+def test_related_tables_with_the_same_keys_share_no_ctid():
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE parent (k int PRIMARY KEY)")
+        await session.execute("CREATE TABLE keyed (PRIMARY KEY (k)) INHERITS (parent)")
+        await session.execute("CREATE TABLE keyless () INHERITS (parent)")
+        for table in ("parent", "keyed", "keyless"):
+            await session.execute(f"INSERT INTO {table} VALUES (1), (2)")
+        assert await rows(session, "SELECT count(DISTINCT ctid) FROM parent") == [(6,)]
+
+    run_async(run())
+
+
+def test_a_cached_plan_follows_a_primary_key_that_an_ancestor_gains():
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE root (k int NOT NULL) PARTITION BY LIST (k)")
+        await session.execute(
+            "CREATE TABLE middle PARTITION OF root (PRIMARY KEY (k)) DEFAULT PARTITION BY LIST (k)"
+        )
+        await session.execute("CREATE TABLE leaf PARTITION OF middle DEFAULT")
+        for change in ("INSERT INTO root VALUES (1)", "ALTER TABLE root ADD PRIMARY KEY (k)"):
+            await session.execute(change)
+            assert await rows(session, "SELECT ctid FROM leaf") == await rows(
+                session, "SELECT ctid FROM root"
+            )
+
+    run_async(run())

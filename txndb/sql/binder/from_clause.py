@@ -198,7 +198,7 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
     scope.read_from(required)
     st.required_privileges.of_scans[scan.columns[0].id] = required
     scope.marks[alias] = key_of(relation, scan.columns)[0]
-    scope.columns += system_columns(relation, scan.columns, alias, required)
+    scope.columns += system_columns(st.catalog, relation, scan.columns, alias, required)
     return scan if relation.populated else _unpopulated(scan)
 
 

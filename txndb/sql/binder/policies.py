@@ -35,7 +35,7 @@ from txndb.sql.types.core import BOOL
 def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
     """Return a binder over a row of the table. The columns that a policy reads there need no privilege."""
     scope = Scope.of_table(table.name, table, cols)
-    scope.columns += system_columns(table, cols, table.name)
+    scope.columns += system_columns(queries.st.catalog, table, cols, table.name)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return queries.exprs(scope, "policy expressions")
 

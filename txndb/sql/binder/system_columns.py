@@ -2,11 +2,13 @@
 
 `ctid` stands for the primary key (`types.tid`). `xmin` is a checksum of the row's values, so it is known before the
 commit, and differs between statements that share one. `xmax` is 0, except in what an upsert returns for an updated row.
+They describe the row as its own table stores it, so they are the same when it is read through a parent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 from zlib import crc32
 
@@ -17,9 +19,12 @@ from txndb.sql.binder.inheritance import TABLEOID, is_append_rel, key_of
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of, table_of, visible_columns
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, OID, TID, XID
+from txndb.sql.types.tid import Key, KeySpace
 
 _WHOLE_TABLE: Final = -1
 """No grant on a column covers this position, so it needs the privilege on the table."""
@@ -28,14 +33,46 @@ _WHOLE_TABLE: Final = -1
 class Ctid(msgspec.Struct, frozen=True):
     """The function that computes `ctid` from the key columns of one table."""
 
-    table_id: int
+    space: KeySpace
+
+    def locate(self, *key: Any) -> tuple[KeySpace, Key]:
+        return self.space, key
 
     def __call__(self, env: EvalContext, *key: Any) -> int:
-        return env.ctids.of_row(env.txn_time_us, self.table_id, key)
+        return env.ctids.of_row(env.txn_time_us, self.space, key)
+
+
+class ChildCtid(msgspec.Struct, frozen=True, eq=False):
+    """The function that computes `ctid` from a table id and a stored row, in a hierarchy without a common key."""
+
+    keys: Mapping[int, tuple[KeySpace, Sequence[int]]]
+    """The key space and the positions of the key columns, by table id."""
+
+    def locate(self, table_id: int, row: Sequence[Any]) -> tuple[KeySpace, Key]:
+        space, positions = self.keys[table_id]
+        return space, tuple([row[position] for position in positions])
+
+    def __call__(self, env: EvalContext, table_id: int, row: Sequence[Any]) -> int:
+        return env.ctids.of_row(env.txn_time_us, *self.locate(table_id, row))
+
+
+def _key_space(catalog: Catalog, table: TableDesc) -> KeySpace:
+    if not table.has_primary_key:
+        return KeySpace(table.id)  # Hidden row ids are unique in the cluster.
+    owner = table
+    for ancestor in ancestors_of(catalog, table):
+        if ancestor.has_primary_key:
+            owner = ancestor
+    has_relatives = bool(owner.parent_ids or (owner.child_ids and not owner.strategy))
+    return KeySpace(owner.id, always_hashed=has_relatives)
 
 
 def system_columns(
-    table: TableDesc, cols: Sequence[Col], alias: str, required: RelationPrivileges | None = None
+    catalog: Catalog,
+    table: TableDesc,
+    cols: Sequence[Col],
+    alias: str,
+    required: RelationPrivileges | None = None,
 ) -> list[ScopeColumn]:
     """Return the system columns of a scan. They are NULL on the null-extended side of an outer join."""
     key = key_of(table, cols)
@@ -46,11 +83,26 @@ def system_columns(
 
     visible = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
     table_oid = key[0] if is_append_rel(table) else of_row(Const(OID, table.id))
-    if table.strategy and table.has_primary_key:
-        key = tuple(visible[table.column_at(position).name] for position in table.primary.columns)
+    catalog = catalog.tracking(
+        None
+    )  # A statement must not hold up DDL on relatives whose rows it does not read.
+    ctid: Ctid | ChildCtid = Ctid(_key_space(catalog, table))
+    xmin = xmin_of(tuple(visible.values()))
+    if is_append_rel(table):
+        members = storage_tables_of(catalog, table_of(catalog, table.id))
+        positions = {
+            member.id: [column.position for column in visible_columns(member).values()] for member in members
+        }
+        xmin = Call(XID, "xmin", key, partial(_child_checksum, positions), volatility="s")
+        if table.strategy and table.has_primary_key:
+            key = tuple(visible[table.column_at(position).name] for position in table.primary.columns)
+        else:
+            ctid = ChildCtid(
+                {member.id: (_key_space(catalog, member), member.primary.columns) for member in members}
+            )
     values = {
-        "ctid": Call(TID, "ctid", key, Ctid(table.id), volatility="s", needs="session"),
-        "xmin": of_row(xmin_of(tuple(visible.values()))),
+        "ctid": Call(TID, "ctid", key, ctid, volatility="s", needs="session"),
+        "xmin": of_row(xmin),
         "xmax": of_row(Const(XID, 0)),
     }
     source = None if required is None else (required, _WHOLE_TABLE)
@@ -66,7 +118,12 @@ def xmin_of(values: tuple[Expr, ...]) -> Expr:
 
 
 def _checksum(*values: Any) -> int:
-    return crc32(pack_row(list(map(written, values)))) or 1
+    """Return a positive number of 31 bits, because applications cast `xmin` and `xmax` to integer."""
+    return crc32(pack_row(list(map(written, values)))) & 0x7FFF_FFFF or 1
+
+
+def _child_checksum(positions: Mapping[int, Sequence[int]], table_id: int, row: Sequence[Any]) -> int:
+    return _checksum(*[row[position] for position in positions[table_id]])
 
 
 def with_upsert_xmax(columns: Sequence[ScopeColumn], was_updated: Col) -> list[ScopeColumn]:

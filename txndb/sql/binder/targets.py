@@ -174,7 +174,7 @@ class DmlTarget:
             exprs.scope.read_from(self._required_privileges[at + 1])
             if at == len(self.views) - 1 and self.instead is None:
                 exprs.scope.columns += system_columns(
-                    self.table, cols, exprs.scope.tables[0], self._required_privileges[-1]
+                    self._st.catalog, self.table, cols, exprs.scope.tables[0], self._required_privileges[-1]
                 )
             with inside_definition(self._st, self._st.required_privileges.inside(view)):
                 values = [inlined(self._st, exprs.applies, exprs.bind_known(t.expr)) for t in select.targets]
@@ -190,7 +190,9 @@ class DmlTarget:
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
         scope.read_from(self._required_privileges[0])
         if not self.views and self.instead is None and not proposed:
-            scope.columns += system_columns(self.table, cols, alias, self._required_privileges[0])
+            scope.columns += system_columns(
+                self._st.catalog, self.table, cols, alias, self._required_privileges[0]
+            )
         if resolver := self._st.resolving(self._named):
             named = cast(TableDesc, self._required_privileges[0].relation)
             range_ = alias if proposed or not alias else resolver.range_number(self._named.pos)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import struct
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from txndb.errors import LimitError, sql_error
 from txndb.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
@@ -23,6 +23,14 @@ _BINARY: Final = struct.Struct("!IH")
 _OFFSETS: Final = 65_535
 """The number of offsets in a block. As in PostgreSQL, no row has offset 0."""
 _HALF: Final = (2**31 - 1) * _OFFSETS
+
+
+class KeySpace(NamedTuple):
+    """The rows among which a key is unique: those of a table and its partitions."""
+
+    table_id: int
+    always_hashed: bool = False
+    """Whether a related table may have the same integer keys, whose rows must get other ctids."""
 
 
 def parse(text: str) -> int:
@@ -51,17 +59,17 @@ def _tid(number: int) -> int:
     return number + (number - 1) // _OFFSETS
 
 
-def _is_numbered(key: Key) -> bool:
-    return len(key) == 1 and type(key[0]) is int and 0 < key[0] <= _HALF
+def _is_numbered(space: KeySpace, key: Key) -> bool:
+    return not space.always_hashed and len(key) == 1 and type(key[0]) is int and 0 < key[0] <= _HALF
 
 
 def _hash(table_id: int, key: Key) -> int:
     return int.from_bytes(blake2b(repr((table_id, key)).encode(), digest_size=8).digest(), "big")
 
 
-def usual_ctid(table_id: int, *key: Any) -> int:
+def usual_ctid(space: KeySpace, key: Key) -> int:
     """Return the ctid that a row has unless its hash collides."""
-    return _tid(key[0] if _is_numbered(key) else _HALF + 1 + _hash(table_id, key) % _HALF)
+    return _tid(key[0] if _is_numbered(space, key) else _HALF + 1 + _hash(space.table_id, key) % _HALF)
 
 
 class Ctids:
@@ -71,13 +79,13 @@ class Ctids:
         self._rows: dict[int, tuple[int, Key]] = {}
         self._transaction: object = None
 
-    def of_row(self, transaction: object, table_id: int, key: Key) -> int:
+    def of_row(self, transaction: object, space: KeySpace, key: Key) -> int:
         """Return the ctid of the row with this key. It stays the same at least until the transaction ends."""
-        tid = usual_ctid(table_id, *key)
-        if _is_numbered(key):
+        tid = usual_ctid(space, key)
+        if _is_numbered(space, key):
             return tid
         self._enter(transaction)
-        row = table_id, key
+        row = space.table_id, key
         while (known := self._rows.setdefault(tid, row)) != row and repr(known) != repr(row):  # NaN
             tid = _tid(_HALF + 1 + _hash(tid, key) % _HALF)
         if len(self._rows) > HASHED_CTIDS_MAX:

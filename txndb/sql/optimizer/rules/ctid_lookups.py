@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.sql.binder.system_columns import Ctid
+from txndb.sql.binder.system_columns import ChildCtid, Ctid
 from txndb.sql.optimizer.conditions import equality
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import (
@@ -52,15 +52,19 @@ def _by_key(condition: Expr) -> Iterable[Expr]:
             for ctid, value in ((left, right), (right, left)):
                 if isinstance(ctid, Call) and _is_findable(ctid) and not is_volatile(value):
                     return _equalities(ctid, value)
-        case Call(name="<" | "<=" | ">" | ">=", args=(Call(fn=Ctid(table_id)) as ctid, bound)):
+        case Call(name="<" | "<=" | ">" | ">=", args=(Call(fn=Ctid() | ChildCtid()) as ctid, bound)):
             if not columns_of(bound):  # a scan of a whole table must not make the session remember every row
-                usual = Call(TID, "usual ctid", ctid.args, partial(usual_ctid, table_id), volatility="s")
+                usual = Call(TID, "usual ctid", ctid.args, partial(_usual_ctid, ctid.fn), volatility="s")
                 return (condition.with_children((usual, bound)),)
         case InList(arg=Call() as ctid, items=items) if _is_findable(ctid):
             return _in_array(ctid, MakeArray(array_of(TID), items), condition)
         case Quantified(name="=", all=False, left=Call() as ctid, array=array) if _is_findable(ctid):
             return _in_array(ctid, array, condition)
     return (condition,)
+
+
+def _usual_ctid(ctid: Any, *arguments: Any) -> int:
+    return usual_ctid(*ctid.locate(*arguments))
 
 
 def _is_findable(call: Call) -> bool:
@@ -85,7 +89,7 @@ def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
 def _key_column(ctid: Call, at: int, tids: Expr) -> Call:
     """Return one column of the key that a tid stands for, or of each key for an array."""
     assert isinstance(ctid.fn, Ctid)
-    table_id, type_, width = ctid.fn.table_id, ctid.args[at].type.base, len(ctid.args)
+    table_id, type_, width = ctid.fn.space.table_id, ctid.args[at].type.base, len(ctid.args)
 
     def of_one(env: EvalContext, tid: int, *_: int) -> Any:
         key = env.ctids.key_of(env.txn_time_us, table_id, tid)
