@@ -43,9 +43,13 @@ from txndb.sql.types.core import (
     names_objects,
     type_by_oid,
 )
-from txndb.sql.types.datetime.interval import fields_typmod
+from txndb.sql.types.datetime import interval
 
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
+
+
+class LiteralNeededError(Exception):
+    """A parameter cannot stand for a string that was lifted from the statement, so the original text must be bound."""
 
 
 def type_display(type_: SqlType) -> str:
@@ -129,8 +133,18 @@ def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> E
     )
 
 
+def _check_lifted_string(inferred: SqlType | None, target: SqlType) -> None:
+    """A parameter is parsed once and without a modifier. A literal is parsed for each use, as in `'42' IN (id, code)`,
+    and the fields of an interval type give a bare number its unit."""
+    has_fields = target.oid == INTERVAL.oid and interval.fields_of(target.typmod)
+    if has_fields or (inferred is not None and inferred.oid != target.oid):
+        raise LiteralNeededError
+
+
 def _coerce_unknown(st: BindContext, expr: Expr, target: SqlType, context: str, position: int) -> Expr | None:
     if isinstance(expr, Param):
+        if expr.index in st.lifted_strings:
+            _check_lifted_string(st.param_types[expr.index], target)
         if expr.index < len(st.param_types):
             if st.param_types[expr.index] is None:
                 st.param_types[expr.index] = target.base.with_collation(None)
@@ -244,7 +258,7 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
     if len(modifiers) != len(name.modifiers):
         raise sql_error("42601", "type modifiers must be simple constants or identifiers", position=name.pos)
     if name.fields:
-        typmod = fields_typmod(name.fields, min(modifiers[0], 6) if modifiers else 0xFFFF)
+        typmod = interval.fields_typmod(name.fields, min(modifiers[0], 6) if modifiers else 0xFFFF)
         return (array_of(INTERVAL) if name.array_dims else INTERVAL).with_typmod(typmod)
     stored = _stored_type(st, name)
     if stored is not None:
@@ -291,7 +305,7 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
 def retyped(st: BindContext, expr: Expr) -> Expr:
     """Give a parameter that was untyped when it was bound the type that has been inferred since."""
     if isinstance(expr, Param) and expr.type.oid == UNKNOWN.oid and expr.index < len(st.param_types):
-        known = Param(st.param_types[expr.index] or expr.type, expr.index)
+        known = Param(st.inferred_type(expr.index) or expr.type, expr.index)
         return (
             known
             if expr.type.collation is None

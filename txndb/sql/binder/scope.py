@@ -151,6 +151,8 @@ class BindContext:
         """The extension whose function or operator the expression that is being bound has resolved to, if any."""
         self.absent_params = 0
         """Parameters `$1` up to this number are absent: the simple protocol has none. Lifted literals follow them."""
+        self.lifted_strings: frozenset[int] = frozenset()
+        """The indexes of the parameters that stand for string literals. Each use of one starts without a type."""
         self.all_typed = False
         """Whether a parameter whose type nothing determines is an error (42P18)."""
         self.outer_count = self._columns = 0
@@ -243,7 +245,11 @@ class BindContext:
             raise sql_error("42P02", f"there is no parameter ${index}", position=position)
         while len(self.param_types) < index:
             self.param_types.append(None)
-        return Param(self.param_types[index - 1] or UNKNOWN, index - 1)
+        return Param(self.inferred_type(index - 1) or UNKNOWN, index - 1)
+
+    def inferred_type(self, index: int) -> SqlType | None:
+        """Return the type that a parameter's earlier uses impose on its next use."""
+        return None if index in self.lifted_strings else self.param_types[index]
 
     def define(
         self, tables: tuple[ast.CommonTable, ...], scope: Scope, owner: ast.Node | None = None

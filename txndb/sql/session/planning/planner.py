@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
+from txndb.sql.binder.coerce import LiteralNeededError
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError
@@ -204,11 +205,19 @@ class Planner:
             tracking, context.info, self._services.virtual, list(source.param_types), context.env
         )
         statement.absent_params = source.absent_params
+        statement.lifted_strings = frozenset(
+            index
+            for index, literal in enumerate(source.literals, source.absent_params)
+            if literal.kind == "unknown"
+        )
         statement.all_typed = source.client_params
         statement.variables = source.variables
         try:
             plan = plan_statement(statement, self.node(source), to_run=to_run)
             return plan, frozenset(uses), statement
+        except LiteralNeededError:
+            source.restore_literals(self._services)
+            return self._plan(catalog, source, block, to_run=to_run)
         except TxndbError:
             # What is wrong may be right in a newer catalog, or in this one no more.
             block.use(frozenset(uses))
