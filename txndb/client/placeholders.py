@@ -8,21 +8,12 @@ from functools import lru_cache
 from typing import Any, Final
 
 from txndb.client.errors import ProgrammingError
-from txndb.lexical import DOLLAR_QUOTE, IN_WORD, WORD
+from txndb.lexical import QUOTED_OR_COMMENT, WORD, Piece, find_pieces
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 
 _PIECE: Final = re.compile(
-    rf"""
-    (?P<skip> \b[eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*"
-        | (?<!{IN_WORD})(?P<tag>{DOLLAR_QUOTE}) .*? (?P=tag) | --[^\r\n]* | /\*.*?\*/ )
-    | (?P<escape> %% )
-    | %\((?P<name>[^)]+)\)s
-    | (?P<format> %s )
-    | (?P<wrong> %.? )
-    | (?P<mark> \? )
-    """,
-    re.VERBOSE | re.DOTALL,
+    rf"{QUOTED_OR_COMMENT}|{WORD}|%%|(?P<format>%s|%\((?>(?!%\()[^)])++\)s)|(?P<wrong>%(?:{WORD}(?!')|\()?)|\?"
 )
 
 
@@ -40,15 +31,17 @@ def convert(sql: str, style: str, positional: bool = True) -> tuple[str, tuple[s
     pyformat statement without any percent placeholder but with question marks is read as qmark, if there are
     `positional` values: otherwise they are operators of JSONB.
     """
-    if positional and style == "pyformat" and "?" in sql and not re.search(r"%(?:s|\()", sql):
+    pieces = list(find_pieces(_PIECE, sql))
+    has_marks = any(piece.text == "?" for piece in pieces)
+    if positional and has_marks and not any(piece.kind == "format" for piece in pieces):
         style = "qmark"
     out: list[str] = []
     sources: list[str | None] = []
     numbers: dict[str, int] = {}
     at = 0
-    for piece in _PIECE.finditer(sql):
-        out.append(sql[at : piece.start()])
-        at = piece.end()
+    for piece in pieces:
+        out.append(sql[at : piece.start])
+        at = piece.end
         out.append(_place(piece, style, sources, numbers))
     out.append(sql[at:])
     if numbers and None in sources:
@@ -56,27 +49,19 @@ def convert(sql: str, style: str, positional: bool = True) -> tuple[str, tuple[s
     return "".join(out), tuple(sources)
 
 
-def _place(piece: re.Match[str], style: str, sources: list[str | None], numbers: dict[str, int]) -> str:
-    if piece["skip"]:
-        text = piece[0]
-        return text.replace("%%", "%") if style == "pyformat" else text
-    if style == "qmark":
-        if piece["mark"]:
-            sources.append(None)
-            return f"${len(sources)}"
-        return piece[0]
-    if piece["mark"]:
-        return "?"
-    if piece["escape"]:
-        return "%"
-    if piece["format"]:
+def _place(piece: Piece, style: str, sources: list[str | None], numbers: dict[str, int]) -> str:
+    if piece.text == ("?" if style == "qmark" else "%s"):
         sources.append(None)
         return f"${len(sources)}"
-    name = piece["name"]
-    if name is None:
+    if style == "qmark":
+        return piece.text
+    if piece.kind == "wrong":
         raise ProgrammingError(
-            f"unknown placeholder {piece[0]!r}: use %s, %(name)s, or %% for a percent sign"
+            f"unknown placeholder {piece.text!r}: use %s, %(name)s, or %% for a percent sign"
         )
+    if piece.kind != "format":
+        return piece.text.replace("%%", "%")
+    name = piece.text[2:-2]
     if name not in numbers:
         sources.append(name)
         numbers[name] = len(sources)

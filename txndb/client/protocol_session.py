@@ -32,6 +32,7 @@ from txndb.client.target import Target, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, RawResult, Wire
+from txndb.lexical import code_start, without_comments
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import NotificationResponse
 
@@ -237,13 +238,13 @@ class ProtocolSession:
         As `commit` does, raise 08007 if the response to a COMMIT among them was lost.
         """
         text_bytes(sql)
-        if self.status != "I" and _ROLLS_BACK.fullmatch(sql) and not self.wire.alive():
+        if self.status != "I" and _is_rollback(sql) and not self.wire.alive():
             self.lost = False
         lost_before = self.lost
         try:
             answers = await self._run(sql, parameters)
         except errors.OperationalError as error:
-            if lost_before or not self.lost or _COMMITS.search(sql) is None:
+            if lost_before or not self.lost or not _COMMITS.search(without_comments(sql, empty_quotes=True)):
                 raise
             self.lost = False
             raise errors.unknown_outcome(error) from error
@@ -374,15 +375,18 @@ class ProtocolSession:
                 await wire.end_copy()
 
 
-_COMMITS: Final = re.compile(
-    r"(?:^|;)(?:\s|--[^\r\n]*[\r\n]|/\*.*?\*/)*(?:COMMIT|END)\b", re.IGNORECASE | re.DOTALL
-)
+_COMMITS: Final = re.compile(r"(?:^|;)\s*+(?:COMMIT|END)\b", re.IGNORECASE)
 _ROLLS_BACK: Final = re.compile(r"\s*(?:ROLLBACK|ABORT)(?:\s+(?:WORK|TRANSACTION))?[\s;]*", re.IGNORECASE)
 _BEGIN: Final = frontend.query("BEGIN")
 _COMMIT: Final = frontend.query("COMMIT")
 _ROLLBACK: Final = frontend.query("ROLLBACK")
 _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
 _RUN_MANY: Final = frontend.describe("P", "") + frontend.execute("")
+
+
+def _is_rollback(sql: str) -> bool:
+    """Return whether the text is one ROLLBACK. Other statements are not read beyond their first word."""
+    return bool(_ROLLS_BACK.match(sql, code_start(sql)) and _ROLLS_BACK.fullmatch(without_comments(sql)))
 
 
 def _bind(name: str, adapted: list[tuple[int, bytes | None]]) -> bytes:

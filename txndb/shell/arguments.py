@@ -33,8 +33,8 @@ def substitute(sql: str, variables: Mapping[str, str]) -> str:
     """The statement with values for :name, :'name' and :"name", outside its quotes and comments."""
     if not variables:
         return sql
-    for piece in reversed([piece for piece in pieces(sql) if piece["variable"]]):
-        sql = sql[: piece.start()] + _value(piece[0], variables) + sql[piece.end() :]
+    for piece in reversed([piece for piece in pieces(sql) if piece.kind == "variable"]):
+        sql = sql[: piece.start] + _value(piece.text, variables) + sql[piece.end :]
     return sql
 
 

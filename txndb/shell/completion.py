@@ -11,6 +11,7 @@ from prompt_toolkit.completion import CompleteEvent, Completer, Completion, Path
 from prompt_toolkit.document import Document
 
 from txndb.client import Error
+from txndb.lexical import IN_WORD, QUOTED_IDENTIFIER, QUOTED_OR_COMMENT, find_pieces
 from txndb.shell.commands import COMMANDS
 from txndb.shell.display import CHOICES
 from txndb.shell.names import Names, Table
@@ -59,9 +60,9 @@ _SETTING_KEYWORDS: Final = {
     "reset": "ALL CLUSTER ROLE",
     "show": "ALL CLUSTER COLUMNS DATABASES INDEXES RANGES SCHEMAS TABLES",
 }
-_NAME: Final = r'(?:[\w.]|"[^"]*")+'
-_TOKEN: Final = re.compile(rf"--[^\r\n]*|/\*.*?\*/|('[^']*'|{_NAME}|::|\S)", re.DOTALL)
-_BEGUN: Final = re.compile(r'[\w."]*\Z')
+_NAME: Final = rf"(?:{IN_WORD}|\.|{QUOTED_IDENTIFIER})+"
+_TOKEN: Final = re.compile(rf'(?="){_NAME}|{QUOTED_OR_COMMENT}|{_NAME}|::|\S')
+_BEGUN: Final = re.compile(r'(?<![\w."])[\w."]*+\Z')
 
 
 class SqlCompleter(Completer):
@@ -78,7 +79,7 @@ class SqlCompleter(Completer):
             return self._in_command(command.split() + [""] * text[-1].isspace(), complete_event)
         word = _BEGUN.findall(text)[0]
         before = cut(text.removesuffix(word))[1]
-        if not any(piece["end"] for piece in pieces(before + ";")):  # in a quote or a comment
+        if not any(piece.kind == "end" for piece in pieces(before + ";")):  # in a quote or a comment
             return ()
         after = _tokens(document.text_after_cursor + "\n;")
         names, keywords = self._expected(_tokens(before), word, after[: after.index(";")])
@@ -199,7 +200,7 @@ def _folded(name: str) -> str:
 
 
 def _tokens(text: str) -> list[str]:
-    return [_folded(token) for token in _TOKEN.findall(text) if token]
+    return [_folded(piece.text) for piece in find_pieces(_TOKEN, text) if piece.kind != "comment"]
 
 
 def _matching(word: str, candidates: Iterable[str]) -> Iterator[Completion]:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import IO, Final
 
 from txndb.client import DataError
+from txndb.lexical import without_comments
 
 _PIECE_BYTES: Final = 64 * 1024
 _MARKS: Final = (
@@ -67,7 +68,7 @@ def _as_utf8(pieces: Iterator[bytes], name: str, codec: str) -> Iterator[bytes]:
 
 def _must_agree(sql: str, name: str) -> None:
     """Refuse a file with a byte-order mark if the statement names another encoding than UTF-8."""
-    declared = _ENCODING.search(sql)
+    declared = _ENCODING.search(without_comments(sql))
     if declared is not None and declared[1].lower().replace("-", "") not in ("utf8", "unicode"):
         raise DataError(
             f"the data is marked as {name} text, and the statement says it is {declared[1]}",

@@ -45,10 +45,10 @@ def copy(runner: Runner, argument: str) -> None:
 def _parse(argument: str) -> tuple[str, bool, str, str]:
     depth = 0
     for piece in pieces(argument):
-        word = piece[0].lower()
+        word = piece.text.lower()
         depth += (word == "(") - (word == ")")
-        if not depth and word in ("from", "to") and (rest := _FILE.match(argument, piece.end())):
-            return argument[: piece.start()], word == "from", rest[1], rest[2]
+        if not depth and word in ("from", "to") and (rest := _FILE.match(argument, piece.end)):
+            return argument[: piece.start], word == "from", rest[1], rest[2]
     raise CommandError("expected TABLE FROM FILE, TABLE TO FILE or (QUERY) TO FILE")
 
 

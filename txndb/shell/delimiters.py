@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final
 
 from txndb.client import DataError
+from txndb.lexical import without_comments
 
 _SAMPLE_BYTES: Final = 64 * 1024
 _SAMPLE_ROWS: Final = 20
@@ -34,7 +35,7 @@ class DataSample:
 
     def delimiter_hint(self, sql: str, error: DataError) -> str:
         """Return a hint if another delimiter divides the first rows more evenly and may explain the error, or ""."""
-        options = "".join(_OPTIONS.findall(sql))
+        options = "".join(_OPTIONS.findall(without_comments(sql)))
         is_csv = re.search(r"\bcsv\b", options, re.IGNORECASE) is not None
         given = _DELIMITER.search(options)
         used = given[1].replace("\\t", "\t") if given else "," if is_csv else "\t"

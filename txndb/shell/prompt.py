@@ -15,6 +15,7 @@ from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.lexers import PygmentsLexer
 from pygments.lexers.sql import PostgresLexer
 
+from txndb.lexical import without_comments
 from txndb.shell.completion import SqlCompleter
 from txndb.shell.runner import Failed, Quit, Runner
 from txndb.shell.statements import bare_command, cut, is_blank, split_command
@@ -30,7 +31,7 @@ class _PasswordFreeHistory(FileHistory):
     """A history file that omits entries with a password, which are remembered for this session only."""
 
     def store_string(self, string: str) -> None:
-        if not _SECRET.search(string):
+        if not _SECRET.search(string) and not _SECRET.search(without_comments(string)):
             super().store_string(string)
 
 

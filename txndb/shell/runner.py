@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Final
 
 from txndb.client import Connection, Cursor, DataError, Error
+from txndb.lexical import code_start
 from txndb.shell.arguments import CommandError, substitute, switch
 from txndb.shell.copydata import file_data
 from txndb.shell.delimiters import DataSample
@@ -22,7 +23,6 @@ from txndb.shell.output import format_error
 from txndb.shell.script import NotTextError, Script, copy_lines, decoded
 from txndb.shell.statements import (
     bare_command,
-    code_start,
     copies_in,
     copies_out,
     is_blank,

@@ -10,38 +10,18 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.lexical import DOLLAR_QUOTE, IN_WORD, LETTER_OR_DIGIT
+from txndb.lexical import QUOTED_OR_COMMENT, WORD, Piece, code_start, find_pieces
 
 VARIABLE: Final = r""":(?:\w+|'\w+'|"\w+")"""
 _PIECE: Final = re.compile(
-    rf"""
-    (?P<skip> [eE]'(?:[^'\\]|\\.|'')*+' | '(?:[^']|'')*' | "(?:[^"]|"")*" | --[^\r\n]*
-        | (?P<tag>{DOLLAR_QUOTE}) .*? (?P=tag) | (?![eE]'){LETTER_OR_DIGIT}{IN_WORD}* | :: | [()] )
-    | (?P<variable> {VARIABLE} )
-    | (?P<command> \\ )
-    | (?P<comment> /\* )
-    | (?P<open> [eE]?' | " | {DOLLAR_QUOTE} )
-    | (?P<end> ; )
-    """,
-    re.VERBOSE | re.DOTALL,
+    rf"{QUOTED_OR_COMMENT}|{WORD}|::|[()]|(?P<variable>{VARIABLE})|(?P<command>\\)|(?P<end>;)"
 )
-_COMMENT: Final = re.compile(r"/\*|\*/")
-_COPY_IN: Final = re.compile(r"\s*copy\b.*\bfrom\s+stdin\b", re.IGNORECASE | re.DOTALL)
-_COPY_OUT: Final = re.compile(r"\s*copy\b.*\bto\s+stdout\b", re.IGNORECASE | re.DOTALL)
-_SPACE: Final = re.compile(r"(?:\s+|--[^\r\n]*)++")
 _BARE: Final = {"help": "\\?", "exit": "\\q", "quit": "\\q"}
 
 
-def pieces(text: str) -> Iterator[re.Match[str]]:
-    """Yield words, quoted text, variables, parentheses, semicolons and backslashes, up to an unclosed quote or
-    comment."""
-    at: int | None = 0
-    while at is not None and (piece := _PIECE.search(text, at)) is not None and not piece["open"]:
-        if piece["comment"]:
-            at = _comment_end(text, piece.end())
-        else:
-            at = piece.end()
-            yield piece
+def pieces(text: str) -> Iterator[Piece]:
+    """Yield the words, quoted texts, variables, parentheses, semicolons and backslashes outside comments."""
+    return (piece for piece in find_pieces(_PIECE, text) if piece.kind != "comment")
 
 
 def spans(text: str) -> tuple[list[tuple[int, int]], int]:
@@ -50,15 +30,15 @@ def spans(text: str) -> tuple[list[tuple[int, int]], int]:
     start = depth = 0
     previous = ""
     for piece in pieces(text):
-        word = piece[0].lower()
+        word = piece.text.lower()
         if depth:
             depth += (word == "case") - (word == "end")
         elif word == "atomic" and previous == "begin":
             depth = 1
         elif word == ";":
-            if (first := code_start(text, start)) < piece.start():
-                found.append((first, piece.start()))
-            start = piece.end()
+            if (first := code_start(text, start)) < piece.start:
+                found.append((first, piece.start))
+            start = piece.end
         previous = word
     return found, start
 
@@ -69,33 +49,12 @@ def cut(text: str) -> tuple[list[str], str]:
     return [text[start:end].rstrip() for start, end in found], text[rest:]
 
 
-def code_start(text: str, at: int = 0) -> int:
-    """Return the offset of the first character that is neither white space nor in a comment."""
-    while True:
-        if space := _SPACE.match(text, at):
-            at = space.end()
-        if not text.startswith("/*", at) or (end := _comment_end(text, at + 2)) is None:
-            return at
-        at = end
-
-
-def _comment_end(text: str, at: int) -> int | None:
-    """The end of a block comment whose opening was read; they nest."""
-    depth = 1
-    while (mark := _COMMENT.search(text, at)) is not None:
-        at = mark.end()
-        depth += 1 if mark[0] == "/*" else -1
-        if depth == 0:
-            return at
-    return None
-
-
 def split_command(text: str) -> tuple[str, str]:
     """Split at the first backslash outside quotes and comments into the text before it (whole lines) and the
     command."""
     for piece in pieces(text):
-        if piece["command"]:
-            return text[: piece.start()] + "\n", text[piece.start() :].strip()
+        if piece.kind == "command":
+            return text[: piece.start] + "\n", text[piece.start :].strip()
     return text, ""
 
 
@@ -109,11 +68,23 @@ def is_blank(text: str) -> bool:
     return code_start(text) == len(text)
 
 
+def _is_copy_with(statement: str, direction: str, stream: str) -> bool:
+    words = (piece.text.lower() for piece in pieces(statement))
+    if next(words, "") != "copy":
+        return False
+    depth = 0
+    for word in words:
+        depth += (word == "(") - (word == ")")
+        if not depth and word == direction:
+            return next(words, "") == stream
+    return False
+
+
 def copies_in(statement: str) -> bool:
     """Return whether the statement is COPY … FROM STDIN."""
-    return _COPY_IN.match(statement) is not None
+    return _is_copy_with(statement, "from", "stdin")
 
 
 def copies_out(statement: str) -> bool:
     """Return whether the statement is COPY … TO STDOUT."""
-    return _COPY_OUT.match(statement) is not None
+    return _is_copy_with(statement, "to", "stdout")

@@ -1,11 +1,17 @@
-"""Server, shell and driver agree on what a word is."""
+"""The lexer, the normalizer, redaction, the shell and the driver agree on words, strings and comments."""
 
 import re
 import string
+from random import Random
 
+import pytest
+
+from tests.fuzz.budget import seeds
 from txndb import lexical
 from txndb.client.placeholders import call_of, convert
-from txndb.shell.statements import spans
+from txndb.shell.statements import copies_in, copies_out, spans
+from txndb.sql.parse import normalize, scan, tokenize
+from txndb.sql.session.redaction import fingerprint, for_log
 
 
 def test_the_classes_hold_what_they_say():
@@ -26,3 +32,79 @@ def test_the_driver_finds_placeholders_outside_quotes_only():
     assert convert("SELECT $körper$?$körper$, ?", "qmark")[0] == "SELECT $körper$?$körper$, $1"
     assert convert("SELECT x$a$, ?, y$a$", "qmark")[0] == "SELECT x$a$, $1, y$a$"
     assert call_of("सूची", 1) == "SELECT * FROM सूची(?)"
+
+
+STATEMENTS = (
+    "DELETE FROM t WHERE state <> STRING AND id = 1 AND n - - 2.5e1 > .5 RETURNING id",
+    "SELECT STRING , NAME , STRING :: interval day FROM t WHERE STRING NOT BETWEEN a AND $1 LIMIT 1",
+    "SELECT STRING AS NAME , 2 * 3 / 4 INTO u FROM t",
+    "INSERT INTO t . NAME VALUES ( STRING , $1 , ARRAY [ 1 , 2 ] ) , ( STRING || STRING , date STRING )",
+    "SELECT a + 1 FROM t WHERE b IN ( STRING , 7 ) GROUP BY a + 1 ORDER BY 1",
+    "COPY NAME FROM STDIN ( NULL STRING )",
+    "COPY ( SELECT STRING FROM stdin ) TO STDOUT",
+    "CREATE FUNCTION f ( ) RETURNS text BEGIN ATOMIC SELECT STRING ; END",
+    "ALTER ROLE u PASSWORD secret",
+    "SHOW BACKUPS IN STRING WITH encryption_passphrase = secret",
+)
+CHOICES = {
+    "STRING": (
+        *("''", "'secret'", "'it''s; -- secret ?'", "'/* %s from stdin'", "'\\'", "'a' -- it's\n'secret'"),
+        *(
+            "E'\\'; secret'",
+            "e'a'\n'\\'; secret ?'",
+            "$$'; secret$$",
+            "$a$ $$ -- $a$",
+            "U&'a'\n'b'",
+            "B'1'\r'0'",
+        ),
+    ),
+    "NAME": ("e", "a$b$", '"it\'s"', '"a""; --"', '"/* ?"'),
+}
+REMARKS = (
+    *["'", "''", '"', "\\", ";", "?", "%s", "%(", "$$", "$a$", "E'", "--", "7", "secret", "into", "é"],
+    "-" * 72,
+    " to stdout ",
+    " ",
+)
+
+
+def _separator(random: Random) -> str:
+    parts = []
+    for _ in range(random.randint(1, 3)):
+        remark = "".join(random.choices(REMARKS, k=random.randrange(4)))
+        comments = (f"--{remark}\n", f"--/*{remark}\r", f"/*{remark}*/", f"/*/*{remark}*/\n{remark}**/")
+        parts.append(random.choice((" ", "\n", "\t\f", "\r\n", *comments)))
+    return "".join(parts)
+
+
+def _tokens(sql: str) -> list[tuple[str, str]]:
+    return [(token.kind, token.value) for token in tokenize(sql)]
+
+
+@pytest.mark.fuzz
+@pytest.mark.parametrize("statement", STATEMENTS)
+def test_comments_and_white_space_between_tokens_change_nothing(statement):
+    for seed in seeds(40):
+        random = Random(seed)
+        words = [random.choice(CHOICES.get(word, [word])) for word in statement.split()]
+        plain = " ".join(words)
+        start = _separator(random)
+        # A minus sign directly before a line comment would become part of it.
+        sql = start + "".join(word + " " * (word == "-") + _separator(random) for word in words)
+
+        assert _tokens(sql) == _tokens(plain), sql
+        assert [sql[t.start : t.end] for t in scan(sql) if t.kind not in ("SPACE", "COMMENT")] == words, sql
+        assert _tokens(normalize(sql).text) == _tokens(normalize(plain).text), sql
+        assert normalize(sql).values == normalize(plain).values, sql
+        assert fingerprint(sql) == fingerprint(plain), sql
+        assert "secret" not in for_log(sql), sql
+        assert spans(sql + ";") == ([(len(start), len(sql))], len(sql) + 1), sql
+        assert copies_in(sql) == ("STDIN" in words), sql
+        assert copies_out(sql) == ("STDOUT" in words), sql
+        for style, placeholder in (
+            ("qmark", "?"),
+            ("pyformat", "%s"),
+            ("pyformat", "%(a)s"),
+            ("pyformat", "?"),
+        ):
+            assert convert(sql.replace("$1", placeholder), style)[0] == sql, sql

@@ -74,7 +74,7 @@ def same_meaning(sql: str) -> Normalized:
         ("SELECT (SELECT 1 WHERE a = 2), b FROM t GROUP BY b, (SELECT 1 WHERE a = 2)", None, ()),
         ("SELECT a::varchar(10), CAST(b AS numeric(8, 2)), c::int[3] FROM t", None, ()),
         ("SELECT timestamp(3) '2020-01-01', interval '1' day, date '2020-01-01', int4 '7'", None, ()),
-        ("SELECT '5'::Interval day", None, ()),
+        ("SELECT '5'::Interval day", "SELECT $1::Interval day", ("5",)),
         ("SELECT a FROM t AS OF SYSTEM TIME '-5s' WHERE b = 1", None, (1,)),
         ("SELECT extract('year' from a), a AT TIME ZONE 'UTC' FROM t", None, ()),
         (

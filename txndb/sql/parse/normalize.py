@@ -14,7 +14,9 @@ Invariants
  2. Lifted constants continue the numbering of the statement's own parameters.
  3. `kind` says what the constant's type is: integer constants are int4, int8 or numeric by their size, strings are
     unknown. It belongs to the key: the same text may plan differently for another type.
- 4. A statement that does not tokenise is returned as it is; the parser reports the error.
+ 4. The binder refuses a lifted string that one parameter cannot stand for (`LiteralNeededError`), and the statement is
+    then planned with its constants in place.
+ 5. A statement that does not tokenise is returned as it is; the parser reports the error.
 
 Errors found while planning the normalised text have positions in it; `original_position` maps them back.
 """
@@ -26,11 +28,20 @@ from decimal import Decimal
 from typing import Final, NamedTuple
 
 from txndb import limits
-from txndb.lexical import IN_WORD, WORD
+from txndb.lexical import (
+    CONTINUATION,
+    IN_WORD,
+    NUMBER,
+    QUOTED_IDENTIFIER,
+    SPACES_AND_LINE_COMMENTS,
+    STRING_PART,
+    WORD,
+    block_comment_end,
+)
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import number
-from txndb.sql.parse.tokens import CONTINUATION_RE, check_length
+from txndb.sql.parse.tokens import check_length
 from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 
 
@@ -73,18 +84,17 @@ class Normalized(NamedTuple):
         return position - shift if position else 0
 
 
-_WORD_RE: Final = re.compile(IN_WORD)
 _TOKEN: Final = re.compile(
-    rf"""[ \t\n\r\f\v]*+(?:
-      ({WORD})(?!'|&['"])                                   # 1 word
-    | '([^']*(?:''[^']*)*)'                                 # 2 string
-    | ((?:\d+(?:\.(?!\.)\d*)?|\.\d+)(?:[eE][+-]?\d+)?)(?!{IN_WORD})  # 3 number
+    rf"""{SPACES_AND_LINE_COMMENTS}(?:
+      ({WORD})(?!'|&['"]|\.[0-9])                           # 1 word that would not merge with a parameter
+    | ({STRING_PART})                                       # 2 string
+    | ({NUMBER})(?!{IN_WORD})                               # 3 number
     | ([(),;\[])                                            # 4 punctuation
-    | \$(\d+)                                               # 5 parameter
-    | ("[^"]*")                                             # 6 quoted identifier, or a piece of one
-    | (\Z|--[^\n\r]*|/\*(?:[^*/]|\*(?!/)|/(?!\*))*\*/)  # 7 trivia
+    | \$([0-9]+)                                            # 5 parameter
+    | ({QUOTED_IDENTIFIER})                                 # 6 quoted identifier
+    | (\Z|/\*)                                              # 7 the end, or a block comment
     | (::)                                                  # 8 cast
-    | (/\*|['"]|{IN_WORD})                                  # 9 what this scan does not follow
+    | (['"]|{IN_WORD})                                      # 9 what this scan does not follow
     | (.)                                                   # 10 an operator's character, a dot
     )""",
     re.VERBOSE | re.DOTALL,
@@ -117,11 +127,8 @@ _TYPE_WORDS: Final = words(
     varying varchar bit numeric decimal dec float"""
 )
 """A parenthesis after one of these words holds type modifiers or the field of EXTRACT."""
-_KNOWN: Final = _STARTS | _SECTIONS | _BEFORE_CONSTANT | _COMPARED | _TYPE_WORDS | {"as"}
-
-
-_INTERVAL_RE: Final = re.compile(r"\s*(?:::|as\b)\s*interval\s+[a-z]", re.IGNORECASE)
-_BETWEEN_RE: Final = re.compile(r"\s*(?:not\s+)?between\b", re.IGNORECASE)
+_KNOWN: Final = _STARTS | _SECTIONS | _BEFORE_CONSTANT | _COMPARED | _TYPE_WORDS | {"as", "into"}
+_JOINED_TO_STRING: Final = re.compile(f"{CONTINUATION}|{IN_WORD}")
 
 
 class _Scan:
@@ -129,7 +136,7 @@ class _Scan:
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
-        self.intervals = "interval" in sql.lower()
+        self.command = ""
         self.section = ""
         self.stack: list[str] = []
         self.before = ""
@@ -142,13 +149,21 @@ class _Scan:
 
     def run(self) -> bool:
         """Scan the text, and return whether all of it was understood."""
-        for count, found in enumerate(_TOKEN.finditer(self.sql), 1):
+        at = 0
+        count = 0
+        while at < len(self.sql) and (found := _TOKEN.match(self.sql, at)):
+            at = found.end()
+            count += 1
             if not count % limits.STATEMENT_TURN_STEPS:
                 if len(self.lifted) > limits.PARAMETERS_MAX or count > limits.STATEMENT_TOKENS_MAX:
                     return False
                 yield_point(limits.STATEMENT_TURN_STEPS)
             group = found.lastindex
             if group == 7:
+                end = block_comment_end(self.sql, found.start(7)) if found[7] else at
+                if end is None:
+                    return False
+                at = end
                 continue
             if self.before == ";" or group == 9:
                 return False
@@ -181,6 +196,9 @@ class _Scan:
         if not before:
             if word not in _STARTS:
                 return False
+            self.command = word
+        elif word == "into" and self.command != "insert":
+            return False  # SELECT INTO keeps its constants, because it is DDL.
         elif before == ".":
             # a part of a dotted name never starts a clause
             self.before = "name"
@@ -234,14 +252,9 @@ class _Scan:
             return
         start, end = found.span(group)
         if group == 2:
-            start, end = start - 1, end + 1
-            if _BETWEEN_RE.match(self.sql, end):
-                return  # it is compared twice, and may be of another type each time
-            if CONTINUATION_RE.match(self.sql, end) or _WORD_RE.match(self.sql, end):
+            if _JOINED_TO_STRING.match(self.sql, end):
                 return  # the string continues, or the next word would merge with the parameter: 'a'1, $11
-            if self.intervals and _INTERVAL_RE.match(self.sql, end):
-                return  # the interval's fields determine the unit of a bare number
-            text = found[2]
+            text = found[2][1:-1]
             literal = Lifted("unknown", text.replace("''", "'") if "''" in text else text, start + 1, end)
         else:
             kind, numeric = _number(found[3])
@@ -268,10 +281,6 @@ def _number(text: str) -> tuple[str, int | Decimal]:
     return ("int4" if constant < 2**31 else "int8"), constant
 
 
-_MAKES_TABLE: Final = re.compile(r"\s*SELECT\b.*?\bINTO\b", re.IGNORECASE | re.DOTALL)
-"""SELECT INTO keeps its constants, because it is DDL."""
-
-
 def normalize(sql: str) -> Normalized:
     """`sql` with its constants lifted; unchanged if there are none or the text is not one plain statement."""
     if len(sql) > TEMPLATE_CHARS_MAX:
@@ -280,11 +289,7 @@ def normalize(sql: str) -> Normalized:
     form = tuple(pieces[::2])
     literals = _constants(pieces)
     known = _TEMPLATES.get(form)
-    if (
-        known is not None
-        and (found := known.filled(pieces, literals)) is not None
-        and not _MAKES_TABLE.match(sql)
-    ):
+    if known is not None and (found := known.filled(pieces, literals)) is not None:
         return found
     found = _normalize(sql)
     if found.literals and set(found.literals) <= set(literals):
@@ -294,7 +299,7 @@ def normalize(sql: str) -> Normalized:
     return found
 
 
-_CONSTANT: Final = re.compile(r"(?=['0-9])('[^']*(?:''[^']*)*'|(?<![\w$.])[0-9]+(?:\.[0-9]+)?(?![\w$.]))")
+_CONSTANT: Final = re.compile(rf"(?=['0-9])({STRING_PART}|(?<![\w$.])[0-9]+(?:\.[0-9]+)?(?![\w$.]))")
 TEMPLATE_CHARS_MAX: Final = 2048
 TEMPLATES_MAX: Final = 512
 
@@ -342,7 +347,7 @@ _TEMPLATES: Final[dict[tuple[str, ...], _Template]] = {}
 def _normalize(sql: str) -> Normalized:
     check_length(sql)
     scan = _Scan(sql)
-    if not scan.run() or not scan.lifted or _MAKES_TABLE.match(sql):
+    if not scan.run() or not scan.lifted:
         return Normalized(sql, 1, ())
     if scan.compared:
         literals = [literal for always_safe, literal in scan.lifted if always_safe]

@@ -22,7 +22,19 @@ from typing import Final, NamedTuple
 
 from txndb import limits
 from txndb.errors import SqlError, sql_error
-from txndb.lexical import DOLLAR_QUOTE, WORD
+from txndb.lexical import (
+    CONTINUATION,
+    DOLLAR_QUOTE,
+    ESCAPE_STRING_PART,
+    LINE_COMMENT,
+    NUMBER,
+    QUOTED_IDENTIFIER,
+    SPACE,
+    SPACES_AND_LINE_COMMENTS,
+    STRING_PART,
+    WORD,
+    block_comment_end,
+)
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import KEYWORDS
 
@@ -39,28 +51,28 @@ class Token(NamedTuple):
 
 
 _MASTER: Final = re.compile(
-    rf"""(?:[ \t\n\r\f\v]+|--[^\n\r]*)*(?:
+    rf"""{SPACES_AND_LINE_COMMENTS}(?:
       ((?!(?:[eEbBxXnN]|[uU]&)'|[uU]&")  {WORD})       # 1 word
     | ([(),;\[\]])                                     # 2 punctuation
-    | ((?:\d+(?:\.(?!\.)\d*)?|\.\d+)(?:[eE][+-]?\d+)?) # 3 number
-    | ('[^']*(?:''[^']*)*')                            # 4 plain string
-    | ("[^"]+(?:""[^"]*)*"|"(?:""[^"]*)+")             # 5 quoted identifier
-    | \$(\d+)                                          # 6 parameter
+    | ({NUMBER})                                       # 3 number
+    | ({STRING_PART})(?!{CONTINUATION})                # 4 plain string in one part
+    | (?!""(?!"))({QUOTED_IDENTIFIER})                 # 5 quoted identifier
+    | \$([0-9]+)                                       # 6 parameter
     | (::|:=|:|\.\.|\.)                                # 7 dots and colons
-    | ((?:[-+*<>=~!@\#%^&|`?]|/(?!\*))+)               # 8 operator
+    | ((?:[+*<>=~!@\#%^&|`?]|-(?!-)|/(?!\*)){{1,64}})  # 8 operator, bounded because each sign of a run rescans it
     | (\Z)                                             # 9 end
-    | (.)                                              # 10 scanned by hand: prefixed strings, $tag$, comments, errors
+    | (.)                                              # 10 scanned by hand: other strings, $tag$, comments, errors
     )""",
     re.VERBOSE | re.DOTALL,
 )
 _WORD_RE: Final = re.compile(WORD)
-_SPACE_RE: Final = re.compile(r"[ \t\n\r\f\v]+")
-_LINE_COMMENT_RE: Final = re.compile(r"--[^\n\r]*")
-CONTINUATION_RE: Final = re.compile(r"(?:[ \t\f\v]|--[^\n\r]*+)*+[\n\r](?:[ \t\n\r\f\v]|--[^\n\r]*+)*+'")
-_QUOTED_RE: Final = re.compile(r"[^']*(?:''[^']*)*'")
-_ESCAPED_RE: Final = re.compile(r"[^'\\]*(?:(?:''|\\.)[^'\\]*)*'", re.DOTALL)
+_SPACE_RE: Final = re.compile(f"{SPACE}+")
+_LINE_COMMENT_RE: Final = re.compile(LINE_COMMENT)
+_CONTINUATION_RE: Final = re.compile(CONTINUATION)
+_STRING_PART_RE: Final = re.compile(STRING_PART)
+_ESCAPE_STRING_PART_RE: Final = re.compile(ESCAPE_STRING_PART)
+_QUOTED_IDENTIFIER_RE: Final = re.compile(QUOTED_IDENTIFIER)
 _DOLLAR_RE: Final = re.compile(DOLLAR_QUOTE)
-_COMMENT_EDGE_RE: Final = re.compile(r"/\*|\*/")
 _PUNCTUATION: Final = {
     "(": "LPAR",
     ")": "RPAR",
@@ -127,7 +139,7 @@ def near_error(what: str, sql: str, start: int, end: int, state: str = "42601") 
 
 _PLAIN_TOKENS: Final = re.compile(
     r"""(?:\s*+(?>[\d.]+[eE][+-]\d+|[\w.]++(?![$'&])|\$\d+|[(),;\[\]]|(?:[+*<>=~!@#%^|?:]|-(?!-)|/(?!\*))+"""
-    r"""|(?:'[^']*+')++(?!\s*['-])|(?:"[^"]*+")++)){1000}"""
+    rf"|{STRING_PART}(?!{CONTINUATION})|{QUOTED_IDENTIFIER})){{1000}}"
 )
 """This matches at least 1,000 common tokens: it may count adjacent tokens as one, but never one token as two."""
 
@@ -194,9 +206,7 @@ def tokenize(sql: str) -> list[Token]:
             add(Token("EOF", "", len(sql), len(sql)))
             return tokens
         elif group == 4:
-            token = _string(sql, start, end)
-            add(token)
-            end = token.end
+            add(_string(sql, start, end))
         elif group == 10 and (end := _skip_comment(sql, start)) > start:
             pass
         else:
@@ -210,33 +220,29 @@ def _skip_comment(sql: str, start: int) -> int:
     """The end of the block comment that starts here; `start` if none does."""
     if not sql.startswith("/*", start):
         return start
-    end = _comment_end(sql, start)
-    if end < 0:
+    end = block_comment_end(sql, start)
+    if end is None:
         raise near_error("unterminated /* comment", sql, start, len(sql))
     return end
 
 
-def _comment_end(sql: str, start: int) -> int:
-    depth = 0
-    for edge in _COMMENT_EDGE_RE.finditer(sql, start):
-        depth += 1 if edge[0] == "/*" else -1
-        if depth == 0:
-            return edge.end()
-    return -1
-
-
 def _string(sql: str, start: int, end: int) -> Token:
-    """A plain string whose first piece is [start, end): undouble quotes, join pieces over line breaks (4.1.2.1)."""
-    value = sql[start + 1 : end - 1]
-    if "'" in value:
-        value = value.replace("''", "'")
-    while (more := CONTINUATION_RE.match(sql, end)) is not None:
-        piece = _QUOTED_RE.match(sql, more.end())
-        if piece is None:
-            raise near_error("unterminated quoted string", sql, start, len(sql))
-        value += piece[0][:-1].replace("''", "'")
-        end = piece.end()
-    return Token("STRING", value, start, end)
+    return Token("STRING", sql[start + 1 : end - 1].replace("''", "'"), start, end)
+
+
+def _string_parts(sql: str, start: int, what: str = "quoted string") -> tuple[list[str], int]:
+    """Return the undecoded parts of a string that may continue over line breaks (4.1.2.1), and its end."""
+    match = _ESCAPE_STRING_PART_RE.match if sql[start] in "eE" else _STRING_PART_RE.match
+    parts = []
+    at = sql.index("'", start)
+    while part := match(sql, at):
+        parts.append(part[0][1:-1])
+        separator = _CONTINUATION_RE.match(sql, part.end())
+        if separator is None:
+            return parts, part.end()
+        at = separator.end()
+        yield_point(1)
+    raise near_error(f"unterminated {what}", sql, start, len(sql))
 
 
 def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
@@ -258,11 +264,7 @@ def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
 
 
 def _operator(text: str, start: int) -> Token:
-    """PostgreSQL's maximal munch: stop before a comment, and give back a trailing + or - unless the operator is
-    one that cannot be SQL's own (4.1.3)."""
-    cut = text.find("--")
-    if cut > 0:
-        text = text[:cut]
+    """Give back a trailing + or -, unless the operator is one that cannot be SQL's own (4.1.3)."""
     if len(text) > 1 and text[-1] in "+-" and _SPECIAL_OPERATOR_CHARS.isdisjoint(text):
         text = text.rstrip("+-") or text[0]
         # "=-" yields the part before the signs; "+-" yields only the first sign
@@ -289,12 +291,13 @@ def _parameter(sql: str, digits: str, start: int, end: int) -> Token:
 
 
 def _special_string(sql: str, start: int) -> Token:
-    """Scan a prefixed or dollar-quoted string, or raise the error for text that is not a token."""
+    """Scan a continued, prefixed or dollar-quoted string, or raise the error for text that is not a token."""
     first = sql[start]
-    if first == "'":
-        raise near_error("unterminated quoted string", sql, start, len(sql))
+    if sql.startswith(("'", "n'", "N'"), start):
+        parts, end = _string_parts(sql, start)
+        return Token("STRING", "".join(parts).replace("''", "'"), start, end)
     if first == '"':
-        if sql.startswith('""', start):
+        if _QUOTED_IDENTIFIER_RE.match(sql, start):
             raise near_error("zero-length delimited identifier", sql, start, start + 2)
         raise near_error("unterminated quoted identifier", sql, start, len(sql))
     if first == "$" and (tag := _DOLLAR_RE.match(sql, start)) is not None:
@@ -306,12 +309,6 @@ def _special_string(sql: str, start: int) -> Token:
         return _escape_string(sql, start)
     if first in "bBxX" and sql.startswith("'", start + 1):
         return _bit_string(sql, start)
-    if first in "nN" and sql.startswith("'", start + 1):
-        piece = _QUOTED_RE.match(sql, start + 2)
-        if piece is None:
-            raise near_error("unterminated quoted string", sql, start, len(sql))
-        token = _string(sql, start + 1, piece.end())
-        return Token("STRING", token.value, start, token.end)
     if first in "uU" and sql.startswith("&", start + 1):
         return _unicode_token(sql, start)
     raise near_error("syntax error", sql, start, start + 1)
@@ -325,24 +322,15 @@ _ESCAPE_RE: Final = re.compile(
 
 def _escape_string(sql: str, start: int) -> Token:
     """E'…' (4.1.2.2). Octal and hex escapes are bytes, which together must be UTF-8."""
-    piece = _ESCAPED_RE.match(sql, start + 2)
-    if piece is None:
-        raise near_error("unterminated quoted string", sql, start, len(sql))
-    body, end = piece[0][:-1], piece.end()
-    while (more := CONTINUATION_RE.match(sql, end)) is not None:
-        piece = _ESCAPED_RE.match(sql, more.end())
-        if piece is None:
-            raise near_error("unterminated quoted string", sql, start, len(sql))
-        body, end = body + piece[0][:-1], piece.end()
-    if "\\" not in body:
-        return Token("STRING", body.replace("''", "'"), start, end)
+    parts, end = _string_parts(sql, start)
     out = bytearray()
-    at = 0
-    for escape in _ESCAPE_RE.finditer(body):
-        out += body[at : escape.start()].encode("utf-8", "surrogatepass")
-        out += _unescape(sql, escape, start)
-        at = escape.end()
-    out += body[at:].encode("utf-8", "surrogatepass")
+    for part in parts:
+        at = 0
+        for escape in _ESCAPE_RE.finditer(part):
+            out += part[at : escape.start()].encode("utf-8", "surrogatepass")
+            out += _unescape(sql, escape, start)
+            at = escape.end()
+        out += part[at:].encode("utf-8", "surrogatepass")
     try:
         value = out.decode("utf-8", "surrogatepass")
         value = value.encode("utf-16", "surrogatepass").decode("utf-16")  # joins surrogate pairs
@@ -378,20 +366,18 @@ def _unescape(sql: str, escape: re.Match[str], start: int) -> bytes:
 
 def _bit_string(sql: str, start: int) -> Token:
     """B'0101' and X'1f', both as binary digits."""
-    close = sql.find("'", start + 2)
-    if close < 0:
-        kind = "bit" if sql[start] in "bB" else "hexadecimal"
-        raise near_error(f"unterminated {kind} string literal", sql, start, len(sql))
-    digits = sql[start + 2 : close]
+    kind = "bit" if sql[start] in "bB" else "hexadecimal"
+    parts, end = _string_parts(sql, start, f"{kind} string literal")
+    digits = "".join(parts)
     if sql[start] in "bB":
         for digit in digits:
             if digit not in "01":
                 raise sql_error("22P02", f'"{digit}" is not a valid binary digit', position=start + 1)
-        return Token("BITSTRING", digits, start, close + 1)
+        return Token("BITSTRING", digits, start, end)
     for digit in digits:
         if digit not in "0123456789abcdefABCDEF":
             raise sql_error("22P02", f'"{digit}" is not a valid hexadecimal digit', position=start + 1)
-    return Token("BITSTRING", "".join(f"{int(d, 16):04b}" for d in digits), start, close + 1)
+    return Token("BITSTRING", "".join(f"{int(d, 16):04b}" for d in digits), start, end)
 
 
 _UNICODE_RE: Final = re.compile(r"\\(?:\\|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|)")
@@ -400,11 +386,13 @@ _UNICODE_RE: Final = re.compile(r"\\(?:\\|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|)"
 def _unicode_token(sql: str, start: int) -> Token:
     """U&'…' and U&"…" with the default escape character (UESCAPE is not read)."""
     quote = sql[start + 2 : start + 3]
-    pattern = _QUOTED_RE if quote == "'" else re.compile(r'[^"]*(?:""[^"]*)*"')
-    piece = pattern.match(sql, start + 3)
-    if piece is None:
-        what = "string" if quote == "'" else "identifier"
-        raise near_error(f"unterminated quoted {what}", sql, start, len(sql))
+    if quote == "'":
+        parts, end = _string_parts(sql, start)
+    elif name := _QUOTED_IDENTIFIER_RE.match(sql, start + 2):
+        parts = [name[0][1:-1]]
+        end = name.end()
+    else:
+        raise near_error("unterminated quoted identifier", sql, start, len(sql))
 
     def decode(escape: re.Match[str]) -> str:
         if escape[0] == "\\\\":
@@ -422,12 +410,12 @@ def _unicode_token(sql: str, start: int) -> Token:
             raise sql_error("42601", "invalid Unicode escape value", position=start + 1)
         return chr(code)
 
-    value = _UNICODE_RE.sub(decode, piece[0][:-1].replace(quote * 2, quote))
+    value = _UNICODE_RE.sub(decode, "".join(parts).replace(quote * 2, quote))
     if quote == "'":
-        return Token("STRING", value, start, piece.end())
+        return Token("STRING", value, start, end)
     if not value:
-        raise near_error("zero-length delimited identifier", sql, start, piece.end())
-    return Token("IDENT", truncate_identifier(value), start, piece.end())
+        raise near_error("zero-length delimited identifier", sql, start, end)
+    return Token("IDENT", truncate_identifier(value), start, end)
 
 
 def scan(sql: str) -> Iterator[Token]:
@@ -448,8 +436,8 @@ def _scan_one(sql: str, at: int) -> Token:
     if comment is not None:
         return Token("COMMENT", "", at, comment.end())
     if sql.startswith("/*", at):
-        end = _comment_end(sql, at)
-        return Token("COMMENT", "", at, end) if end > 0 else Token("INCOMPLETE", "comment", at, len(sql))
+        end = block_comment_end(sql, at)
+        return Token("COMMENT", "", at, end) if end else Token("INCOMPLETE", "comment", at, len(sql))
     found = _MASTER.match(sql, at)
     assert found is not None and found.lastindex is not None
     group = found.lastindex

@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from typing import Final
 
-from txndb.lexical import DOLLAR_QUOTE, WORD
+from txndb.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
 
-_ESCAPED: Final = r"'(?:[^'\\]++|\\.?)*+'?"
-_NEXT_LINE: Final = r"[ \t\f\v]*+(?:--[^\n\r]*+)?[\n\r](?:\s++|--[^\n\r]*+)*"
-"""The separator between the parts of a continued string literal."""
 _PIECE: Final = re.compile(
-    rf"""(?P<hidden>--[^\n\r]*+|/\*|[eE]{_ESCAPED}(?:(?:{_NEXT_LINE})?{_ESCAPED})*|(?:'[^']*+'?)++"""
-    rf"""|(?P<tag>{DOLLAR_QUOTE}).*?(?:(?P=tag)|\Z)|[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)"""
-    rf"""|"[^"]*+"|\$[0-9]++|{WORD}|\s++|.""",
-    re.DOTALL | re.ASCII,
+    rf"{QUOTED_OR_COMMENT}|(?P<number>[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)|\$[0-9]++|{WORD}|{SPACE}++|."
 )
-_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+_HIDDEN: Final = frozenset(("string", "number", "comment", "unclosed"))
 _OF_ROLE: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
 _MISQUOTED: Final = re.compile(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
 _BACKUP_SECRET: Final = re.compile(
     r'(\bencryption_(?:key|passphrase)\b"?)(?! ?= ?\?(?:[ ,;]|\Z)).+', re.IGNORECASE
 )
 _OF_BACKUP: Final = re.compile(
-    r"(?:^|;)[ ?]*(?:backup|restore|show backups|create schedule)\b", re.IGNORECASE
+    r"(?:^|;)[ ?]*(?:backup|restore|show[ ?]+backups|create[ ?]+schedule)\b", re.IGNORECASE
 )
 FOLDED_CHARS_MAX: Final = 200_000
 _FOLDED: Final = "/*, ... */"
@@ -36,33 +29,31 @@ _ROWS: Final = re.compile(rf"(\bVALUES ?{_ROW})(?: ?, ?{_ROW})++(?:[^)]*+(?<=…
 _LONG_LIST: Final = re.compile(r"([(\[]\s*+\$?[0-9]++)(?:\s*+,\s*+\$?[0-9]++){50,}+")
 
 
-def _end_of_comment(text: str, at: int) -> int:
-    depth = 1
-    for mark in _COMMENT_MARK.finditer(text, at):
-        depth += 1 if mark[0] == "/*" else -1
-        if not depth:
-            return mark.end()
-    return len(text)
-
-
-def _pieces(text: str) -> Iterator[tuple[str, bool]]:
-    """Yield the pieces of a text, each with whether it is a constant or a comment. A comment is cut after its mark."""
-    at = 0
-    while found := _PIECE.match(text, at):
-        yield found[0], bool(found["hidden"])
-        at = _end_of_comment(text, found.end()) if found[0] == "/*" else found.end()
+def _in_fingerprint(piece: Piece) -> str:
+    if piece.kind not in _HIDDEN:
+        return piece.text
+    return " " if piece.text.startswith(("--", "/*")) else "$0"
 
 
 def _printable(line: str) -> str:
     return line if line.isprintable() else "".join(c if c.isprintable() else "?" for c in line)
 
 
+def _masked(text: str) -> str:
+    pieces = ("?" if piece.kind in _HIDDEN else piece.text for piece in find_pieces(_PIECE, text))
+    return " ".join("".join(pieces).split())
+
+
 def for_log(text: str) -> str:
     """Return the text as one line without constants, comments or control characters."""
-    line = " ".join("".join("?" if hidden else piece for piece, hidden in _pieces(text)).split())
-    if _OF_ROLE.search(line):
+    line = _masked(text)
+    is_of_role = _OF_ROLE.search(line)
+    is_of_backup = _OF_BACKUP.search(line)
+    if is_of_role or is_of_backup:  # A masked comment before a secret would pass for the masked secret.
+        line = _masked(without_comments(text))
+    if is_of_role:
         line = _MISQUOTED.sub(r"\1 ?", line)
-    if _OF_BACKUP.search(line):
+    if is_of_backup:
         line = _BACKUP_SECRET.sub(r"\1 ?", line)
     return _printable(line)
 
@@ -78,10 +69,7 @@ def fingerprint(text: str) -> str:
     logged = for_log(text)
     if _OF_ROLE.search(logged) or (_OF_BACKUP.search(logged) and _BACKUP_SECRET.search(logged)):
         return logged
-    pieces = (
-        piece if not hidden else " " if piece.startswith(("--", "/*")) else "$0"
-        for piece, hidden in _pieces(text)
-    )
+    pieces = map(_in_fingerprint, find_pieces(_PIECE, text))
     line = " ".join("".join(pieces).split()).rstrip("; ")
     line = _ROWS.sub(rf"\1 {_FOLDED}", _LIST.sub(rf"\1$0 {_FOLDED}", line))
     numbers: dict[object, int] = {}
