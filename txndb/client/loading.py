@@ -90,7 +90,7 @@ def _load_range(bound: Load) -> Load:
 
 
 def _load_multirange(part: Load) -> Load:
-    return lambda raw: Multirange(map(part, re.findall(rb"[\[(][^\])]*[\])]", raw)))
+    return lambda raw: Multirange(map(part, re.findall(rb"[\[(][^\[(\])]*[\])]", raw)))
 
 
 _ARRAY_TOKEN: Final = re.compile(r'[{},]|"((?:[^"\\]|\\.)*)"|[^{},"]+')

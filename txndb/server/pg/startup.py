@@ -34,7 +34,7 @@ _UNSENT_MS: Final = 300_000
 """This timeout drops a client whose unread response fits in the kernel's buffers, where the limit `unread` misses
 it."""
 
-_OPTION: Final = re.compile(r"(?:-c\s*|--)([A-Za-z0-9_.\-]+)=((?:\\.|[^\s\\])*)")
+_OPTION: Final = re.compile(r"(?:-c\s*|--)([A-Za-z0-9_.\-]+)(?:=((?:\\.|[^\s\\])*))?")
 
 
 def tune_socket(sock: socket.socket | None) -> None:
@@ -59,7 +59,8 @@ def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], li
             unknown.append(name)
         elif name == "options":
             for option in _OPTION.finditer(value):
-                settings[option[1].replace("-", "_")] = re.sub(r"\\(.)", r"\1", option[2])
+                if option[2] is not None:
+                    settings[option[1].replace("-", "_")] = re.sub(r"\\(.)", r"\1", option[2])
         elif name not in ("user", "database", "replication"):
             settings[name] = value
     return parameters.get("database") or DEFAULT_DATABASE, settings, unknown

@@ -64,7 +64,9 @@ def _check_options(node: CreateSchedule) -> dict[str, str]:
 
 def _retention_us(text: str) -> int:
     """Convert an interval. A month counts as 31 days, so that no backup goes earlier than was meant."""
-    if re.fullmatch(r"[\s\d.+]+m?\s*", text, re.IGNORECASE):  # an interval reads these as seconds and minutes
+    if re.fullmatch(
+        r"[\s\d.+]++m?\s*", text, re.IGNORECASE
+    ):  # an interval reads these as seconds and minutes
         raise sql_error(
             "22023", f'retention "{text}" needs a unit in full', hint="Write, for example, '30 days'."
         )

@@ -38,7 +38,7 @@ from txndb.sql.types.textio import text_formatter
 Writer = Callable[[Any], str]
 Finish = Callable[[str], str]
 JSON_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\Z", re.ASCII)
-_STAMP: Final = re.compile(r"(\S+) ([0-9:.]+)([+-][0-9]{2})?(:[0-9]{2})?(.*)\Z", re.ASCII)
+_STAMP: Final = re.compile(r"(\S+) ([0-9:.]++)([+-][0-9]{2})?(:[0-9]{2})?(.*)\Z", re.ASCII)
 
 
 def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:

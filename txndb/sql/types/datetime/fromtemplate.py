@@ -146,8 +146,8 @@ class TemplateFields:
 
     def _digits(self, name: str, width: int, exactly: bool) -> str:
         text, at = self._text, self._at
-        pattern = _THOUSANDS if name == "Y,YYY" else _INTEGER
-        found = pattern.match(text, at, at + width if exactly else len(text))
+        match = _THOUSANDS.match if name == "Y,YYY" else _INTEGER.match
+        found = match(text, at, at + width if exactly else len(text))
         if found is None or (exactly and len(found[0]) < width):
             detail = "Value must be an integer." if found is None else f"Field requires {width} characters."
             _refuse(f'invalid value "{text[at : at + width]}" for "{name}"', detail)

@@ -1,0 +1,66 @@
+"""Measures how a function's time grows with its input. It counts CPU time, so a busy machine changes no result."""
+
+from __future__ import annotations
+
+import gc
+import signal
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+REPEATS = 1500
+GROWTH = 8
+RATIO_MAX = 3 * GROWTH
+"""Linear time grows by a factor of 8 with the longer text, and quadratic time by 64."""
+NEGLIGIBLE_S = 0.001
+BOUND_S = 1.0
+
+
+class Pumped(NamedTuple):
+    """A family of texts in which the middle part is repeated."""
+
+    prefix: str
+    middle: str
+    suffix: str
+
+    def text(self, repeats: int) -> str:
+        return self.prefix + self.middle * repeats + self.suffix
+
+
+class _TooSlowError(BaseException):
+    """Interrupts the measured function, even if that catches `Exception`."""
+
+
+def _interrupt(*_: object) -> None:
+    raise _TooSlowError
+
+
+def _seconds(function: Callable[[str], object], text: str) -> float:
+    signal.setitimer(signal.ITIMER_VIRTUAL, BOUND_S)
+    try:
+        start = time.thread_time()
+        function(text)
+        return time.thread_time() - start
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+
+
+def is_superlinear(function: Callable[[str], object], family: Pumped, repeats: int = REPEATS) -> bool:
+    """Return whether the time exceeds the bound, or grows much faster than the text in each of three measurements."""
+    was_collecting = gc.isenabled()
+    gc.disable()  # The time of a collection depends on what other tests have left in memory.
+    previous = signal.signal(signal.SIGVTALRM, _interrupt)
+    try:
+        for count in range(repeats, repeats + 3):  # The texts differ, so that no cache answers.
+            short_s = _seconds(function, family.text(count))
+            if short_s < NEGLIGIBLE_S:
+                return False
+            if _seconds(function, family.text(count * GROWTH)) < RATIO_MAX * short_s:
+                return False
+        return True
+    except _TooSlowError:
+        return True
+    finally:
+        signal.signal(signal.SIGVTALRM, previous)
+        if was_collecting:
+            gc.enable()

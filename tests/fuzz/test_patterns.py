@@ -1,0 +1,60 @@
+"""No regular expression in txndb takes superlinear time. A match cannot be interrupted, so it would stop the node."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.fuzz.growth import is_superlinear
+from tests.fuzz.patterns import Use, all_uses, hard_texts
+from txndb.sql.commands.copy.layout import Layout
+
+EXAMPLE_LOCALS = {
+    "layout": Layout(csv=True, delimiter=",", null="", quote='"', escape='"', header=False, encoding=None),
+    "delimiter": ",",
+    "quote": '"',
+    "escape": r"\\",
+    "escapes": "\n\\",
+    "precision": 10,
+    "scale": 2,
+    "places": r"\.[0-9]{2}",
+    "separator": ",",
+    "word": "name",
+    "run": ["a", None],
+    "tag": "Code",
+    "mark": "-",
+    "width": 8,
+}
+"""These stand for the local variables of the functions that build a pattern."""
+EXEMPT = {
+    "server.disk.s3._check_environment": "It reads only the node's environment.",
+    "sim.recording._DRAWN_FROM_STATE": "It reads only the simulator's events.",
+    "sim.recording._Observer": "It reads only the simulator's events.",
+    "sql.types.datetime.interval._ISO_PART": "The length of the text is limited first.",
+    "sql.types.regexes._compiled": "The client writes the pattern, and each match has a timeout.",
+    "sql.types.search.words._tokens": "The search has a timeout, after which the statement fails.",
+    "sql.types.nested.multiranges.parse": "The whole literal has matched before, so no attempt fails.",
+}
+
+
+def _problem(use: Use) -> str | None:
+    if use.pattern is None:
+        return f"{use.place} needs an entry in EXAMPLE_LOCALS."
+    for family in hard_texts(use.pattern):
+        if is_superlinear(use.run, family):
+            return f"{use.place} is superlinear in {use.method} for {family}."
+    return None
+
+
+def test_every_pattern_takes_linear_time():
+    uses = list(all_uses(EXAMPLE_LOCALS))
+    assert len(uses) > 200
+    assert EXEMPT.keys() <= {use.place for use in uses}
+    problems = [problem for use in uses if use.place not in EXEMPT and (problem := _problem(use))]
+    assert not problems, "\n".join(problems)
+
+
+@pytest.mark.parametrize(("pattern", "method"), [(r"\n(?:\s|--[^\n]*)*'", "match"), (r"[0-9]++x", "search")])
+def test_the_check_finds_exponential_and_quadratic_patterns(pattern, method):
+    assert _problem(Use("example", re.compile(pattern), method))
