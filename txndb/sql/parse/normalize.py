@@ -24,7 +24,7 @@ Errors found while planning the normalised text have positions in it; `original_
 from __future__ import annotations
 
 import re
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from typing import Final, NamedTuple
 
 from txndb import limits
@@ -220,6 +220,8 @@ class _Scan:
         before = self.before
         self.before = mark
         if mark == "(":
+            if len(self.stack) > limits.STATEMENT_DEPTH_MAX:
+                return False  # Each constant searches the stack.
             self.stack.append(self.section)
             if (
                 self.section in _CLOSED
@@ -268,7 +270,10 @@ class _Scan:
 def _number(text: str) -> tuple[str, int | Decimal]:
     if len(text) < 10 and text.isdigit():
         return "int4", int(text)
-    value = Decimal(text)
+    try:
+        value = Decimal(text)
+    except InvalidOperation:  # The parser reports the overflow.
+        return "", 0
     if value.adjusted() > 1000 or len(text) > 1000:
         return "", 0
     if not text.isdigit():

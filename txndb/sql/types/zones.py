@@ -95,6 +95,8 @@ class _WinterTime(Zone):
         return self.offset_at(local_us - super().offset_of_local(local_us) * 1_000_000)
 
 
+_NAME_CHARACTERS_MAX: Final = 255
+"""PostgreSQL has the same limit. `ZoneInfo` takes quadratic time to read a rule."""
 _WITH_SUMMER: Final = re.compile(r"[A-Z]{3,}[+-]?[0-9:]+[A-Z]{3,}[+-]?[0-9:]*(,[MJ0-9./:+-]+,[MJ0-9./:+-]+)?")
 _POSIX: Final = re.compile(r"(?:<[A-Za-z0-9:+-]+>|[A-Za-z]{3,})?([+-]?)(\d{1,3})(?::(\d\d))?(?::(\d\d))?\Z")
 
@@ -111,6 +113,8 @@ def zone_by_name(name: str) -> Zone:
 @lru_cache(maxsize=256)
 def find_zone(name: str) -> Zone | None:
     """As `zone_by_name`, None when unknown."""
+    if len(name) > _NAME_CHARACTERS_MAX:
+        return None
     folded = name.strip().lower()
     if folded in ("utc", "gmt", "z", "zulu"):
         return Zone(name if folded in ("utc", "gmt") else "UTC", 0)

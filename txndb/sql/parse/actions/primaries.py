@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from typing import Final
 
 from msgspec.structs import replace
@@ -28,8 +28,11 @@ field_star = NodeBuilder(ast.FieldSelect, "base _star", field="*")
 
 
 def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
-    value = Decimal(token.value)
-    if value.adjusted() > NUMERIC_EXPONENT_MAX or int(value.as_tuple().exponent) < -16_383:
+    try:
+        value = Decimal(token.value)
+    except InvalidOperation:  # The exponent alone has too many digits.
+        value = None
+    if value is None or value.adjusted() > NUMERIC_EXPONENT_MAX or int(value.as_tuple().exponent) < -16_383:
         raise sql_error("22003", "value overflows numeric format", position=pos)
     return ast.Literal("numeric", value, pos=pos)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 from txndb.encoding.values import BoundedArray, with_bounds
@@ -77,12 +78,13 @@ def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
 
 def _bounded(items: list[Any], written: str, text: str) -> list[Any]:
     """An array with the dimensions that are written before it: `[0:2]=`."""
-    pairs = [(low, high) if high else ("1", low) for low, high in _BOUND.findall(written)]
+    texts = [(low, high) if high else ("1", low) for low, high in _BOUND.findall(written)]
+    pairs = [(Decimal(low), Decimal(high)) for low, high in texts]  # `int` refuses very long texts.
     sizes = []
     for low, high in pairs:
-        if not (-(2**31) <= int(low) < 2**31 and -(2**31) <= int(high) < 2**31 - 1):
+        if not (-(2**31) <= low < 2**31 and -(2**31) <= high < 2**31 - 1):
             raise sql_error("22003", "array bound is out of integer range")
-        if int(high) < int(low):
+        if high < low:
             raise sql_error("2202E", "upper bound cannot be less than lower bound")
         sizes.append(int(high) - int(low) + 1)
     if tuple(sizes) != shape(items):

@@ -57,6 +57,7 @@ def _parse(template: str) -> _Template:
     pieces: list[tuple[str, str]] = []
     before = after = after_zero = shift = 0
     first_zero, fill, point, shifted = -1, True, False, False
+    has_brackets = False
     for found in _PIECE.finditer(template):
         if found.lastgroup != "mark":
             text = found["quoted"] if found["quoted"] is not None else found[0]
@@ -70,7 +71,7 @@ def _parse(template: str) -> _Template:
         if mark == "FM":
             fill = False
         elif mark in "90":
-            if ("PR", "") in pieces:
+            if has_brackets:
                 raise sql_error("42601", f'"{mark}" must be ahead of "PR"')
             if mark == "0" and first_zero < 0 and not point:
                 first_zero = before
@@ -84,6 +85,7 @@ def _parse(template: str) -> _Template:
                 if point:
                     raise sql_error("42601", "multiple decimal points")
                 point = True
+            has_brackets |= mark == "PR"
             pieces.append((mark, ""))
     marks = frozenset(kind for kind, _ in pieces)
     return _Template(tuple(pieces), before, after, after_zero, shift, first_zero, fill, marks)
@@ -195,8 +197,8 @@ class _Writer:
     def __init__(self, parsed: _Template, before: str, after: str, negative: bool) -> None:
         self.parsed = parsed
         self.digits = {"before": iter(before), "after": iter(after)}
-        self.all_digits = before + after
-        self.is_word = self.all_digits.strip().isalpha()
+        self.all_digits = (before + after).strip()
+        self.is_word = self.all_digits.isalpha()
         self.negative = negative
         self.blank = " " if parsed.fill else ""
         self.started = False
@@ -250,8 +252,8 @@ class _Writer:
         if kind == "SG" or (kind == "S" and self.trailing_s):
             return "-" if self.negative else "+"
         if kind in ("TH", "th") and not self.negative and "." not in self.parsed.marks:
-            digits = self.all_digits.strip()
-            return "" if "#" in digits else ordinal(int(digits[-2:]) if digits.isdigit() else 0, kind)
+            digits = self.all_digits[-2:]
+            return "" if "#" in digits else ordinal(int(digits) if digits.isdigit() else 0, kind)
         return self.blank if kind == "L" else ""
 
 
@@ -274,9 +276,10 @@ def to_number(text: str, template: str) -> Decimal | None:
         if reader.at >= len(text):
             break
         reader.take(kind, literal)
-    if not reader.digits.strip("."):
+    digits = "".join(reader.digits)
+    if not digits.strip("."):
         raise sql_error("22P02", 'invalid input syntax for type numeric: " "')
-    number = decimals.parse_numeric(reader.digits.removesuffix("."))
+    number = decimals.parse_numeric(digits.removesuffix("."))
     if parsed.shift:
         number = decimals.divide(number, _power_of_ten(parsed.shift))
     return decimals.negate(number) if reader.sign == "-" else number
@@ -290,7 +293,8 @@ class _Reader:
         self.parsed = parsed
         self.at = 0
         self.sign = ""
-        self.digits = ""
+        self.digits: list[str] = []
+        self.point_at: int | None = None
         self.anchored = "S" in parsed.marks
         """Whether the sign stands right beside the digits."""
 
@@ -330,12 +334,12 @@ class _Reader:
         if self.at >= len(text):
             return
         character = text[self.at]
-        _, point, fraction = self.digits.partition(".")
         if "0" <= character <= "9":
-            if not point or len(fraction) < self.parsed.after:
-                self.digits += character
-        elif character == "." and not point and "." in self.parsed.marks:
-            self.digits += "."
+            if self.point_at is None or len(self.digits) - self.point_at <= self.parsed.after:
+                self.digits.append(character)
+        elif character == "." and self.point_at is None and "." in self.parsed.marks:
+            self.point_at = len(self.digits)
+            self.digits.append(".")
         elif character in "+-" and any(mark in self.parsed.marks for mark in ("MI", "PL", "SG")):
             self.sign = self.sign or character
         self.at += 1

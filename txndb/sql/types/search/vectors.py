@@ -50,7 +50,7 @@ def _entries(text: str) -> Iterator[tuple[str, Places]]:
             raise sql_error("42601", f'syntax error in tsvector: "{text}"')
         places: Places = {}
         for place in found[2].upper().replace("*", "A").split(",") if found[2] else ():
-            position = int(place.rstrip(WEIGHTS))
+            position = int(place.rstrip(WEIGHTS).lstrip("0") or "0")
             places[position] = max(places.get(position, 0), WEIGHTS.find(place[-1]))
         yield unquoted(found[1]), places
         at = found.end()

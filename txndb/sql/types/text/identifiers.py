@@ -6,9 +6,10 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.lexical import WORD
+from txndb.lexical import QUOTED_IDENTIFIER, WORD
+from txndb.sql.types.whitespace import BLANKS
 
-_QUOTED: Final = re.compile(r'"((?:[^"]|"")*)"')
+_QUOTED: Final = re.compile(QUOTED_IDENTIFIER)
 _PLAIN: Final = re.compile(WORD)
 _ESCAPE: Final = re.compile(
     r"\\(?:(\\)|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|)"
@@ -23,10 +24,10 @@ def parse_ident(text: str, strict: bool = True) -> list[str]:
         quoted = _QUOTED.match(text, at)
         plain = _PLAIN.match(text, at)
         if quoted is not None:
-            if not quoted[1]:
+            if quoted[0] == '""':
                 detail = "Quoted identifier must not be empty."
                 raise sql_error("22023", f'string is not a valid identifier: "{text}"', detail=detail)
-            parts.append(quoted[1].replace('""', '"'))
+            parts.append(quoted[0][1:-1].replace('""', '"'))
             at = quoted.end()
         elif plain is not None:
             parts.append(plain[0].encode().lower().decode())  # only ASCII is folded
@@ -46,7 +47,9 @@ def parse_ident(text: str, strict: bool = True) -> list[str]:
 
 
 def _after_blanks(text: str, at: int) -> int:
-    return len(text) - len(text[at:].lstrip(" \t\n\r\v\f"))
+    while at < len(text) and text[at] in BLANKS:
+        at += 1
+    return at
 
 
 def unistr(text: str) -> str:
