@@ -86,3 +86,23 @@ def test_a_cached_plan_follows_a_primary_key_that_an_ancestor_gains():
             )
 
     run_async(run())
+
+
+def test_the_policy_of_a_partitioned_table_may_read_them():
+    async def run():
+        db = Database()
+        owner = await db.session()
+        for sql in (
+            "CREATE TABLE t (k int) PARTITION BY LIST (k)",
+            "CREATE TABLE part PARTITION OF t DEFAULT",
+            "CREATE POLICY p ON t USING (xmin IS NOT NULL AND ctid IS NOT NULL)",
+            "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
+            "CREATE USER u",
+            "GRANT ALL ON t TO u",
+        ):
+            await owner.execute(sql)
+        user = await db.session(user="u")
+        await user.execute("INSERT INTO t VALUES (1)")
+        assert await rows(user, "UPDATE t SET k = 2 RETURNING k") == [(2,)]
+
+    run_async(run())

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 from txndb.sql.binder.dml import BoundDml, DmlBinder, default_of
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import make_scan, over_columns
-from txndb.sql.binder.inheritance import levels_of, partition_condition
+from txndb.sql.binder.inheritance import levels_of, partition_condition, stored_row
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
 from txndb.sql.catalog.inheritance import parent_index, parents_of, storage_tables_of, table_of
@@ -70,6 +70,7 @@ def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> It
     own = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
     same: dict[int, Expr] = {col.id: own[col.name] for col in bound.columns[:-2]}
     same[bound.columns[-2].id] = Const(bound.columns[-2].type, table.id)
+    same[bound.columns[-1].id] = stored_row(table, cols)
     for name, test in bound.checks:
         if name.startswith(POLICY_CHECK):
             yield name, transform(test, lambda part: same.get(part.id) if isinstance(part, Col) else None)

@@ -22,7 +22,7 @@ from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, visible_co
 from txndb.sql.catalog.partition_bounds import PartitionBounds, bounds_of
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr
 from txndb.sql.plan.logical import PartitionLevel
-from txndb.sql.types.core import BOOL, OID, RECORD
+from txndb.sql.types.core import BOOL, OID, RECORD, TEXT
 
 TABLEOID: Final = "tableoid"
 
@@ -59,6 +59,13 @@ def key_of(table: TableDesc, cols: Sequence[Col]) -> tuple[Col, ...]:
         return tuple(cols[-2:])
     positions = [column.position for column in table.columns]
     return tuple([cols[positions.index(position)] for position in table.primary.columns])
+
+
+def stored_row(table: TableDesc, cols: Sequence[Col]) -> Expr:
+    """Return the last column of an append relation, computed from the columns of one of its tables."""
+    known = {column.position: col for column, col in zip(table.columns, cols, strict=True)}
+    cells = tuple(known.get(position, Const(TEXT, None)) for position in range(table.next_position))
+    return Call(RECORD, "stored", cells, lambda *row: row, strict=False)
 
 
 def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:

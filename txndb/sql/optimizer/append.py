@@ -8,12 +8,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.sql.binder.inheritance import stored_row
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.access_paths import AccessPaths
 from txndb.sql.optimizer.context import PlanContext, Wanted, above
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.optimizer.rules.fold_constants import fold
-from txndb.sql.plan.expr import Call, Const, Expr, columns_of
+from txndb.sql.plan.expr import Const, Expr, columns_of
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRows
 from txndb.sql.types.core import TEXT
@@ -96,9 +97,7 @@ def _plan_child(context: PlanContext, scan: Scan, member: Scan, wanted: Wanted) 
     cells = _cells(scan, needed)
     cells[-2] = Const(oid.type, member.table.id)
     if stored.id in needed:
-        cells[-1] = Call(
-            stored.type, "stored", tuple(_cells(member, _layout(member))), lambda *row: row, strict=False
-        )
+        cells[-1] = stored_row(member.table, member.columns)
     fields = above(below, costs.ROW, layout=layout, width=len(cells), nonnull=below.nonnull & needed)
     made = ProjectRows(exprs=tuple(cells), **fields)
     return FilterRows(conditions=later, **above(made)) if later else made
