@@ -13,7 +13,7 @@ import pytest
 import txndb.client as driver
 from tests.conftest import free_port
 from tests.pgwire.serving import Serving, serving
-from txndb.client.protocol_session import _COMMITS
+from txndb.client.protocol_session import _has_commit
 from txndb.errors import RetryError
 
 
@@ -272,12 +272,13 @@ def test_a_server_lost_during_a_commit_sent_as_text_is_one_too(servers: tuple[Se
         ("commit", True),
         ("SELECT 1; -- done\n END", True),
         ("/* at last */ COMMIT AND CHAIN", True),
+        ("SELECT '; COMMIT' -- ; END", False),
         ("SELECT CASE WHEN a THEN 1 END FROM t", False),
         ("COMMITTED", False),
     ],
 )
 def test_texts_that_commit(sql: str, commits: bool) -> None:
-    assert (_COMMITS.search(sql) is not None) == commits
+    assert _has_commit(sql) == commits
 
 
 def test_a_server_lost_after_a_retryable_error_does_not_hide_it(servers: tuple[Serving, Serving]) -> None:

@@ -244,7 +244,7 @@ class ProtocolSession:
         try:
             answers = await self._run(sql, parameters)
         except errors.OperationalError as error:
-            if lost_before or not self.lost or not _COMMITS.search(without_comments(sql, empty_quotes=True)):
+            if lost_before or not self.lost or not _has_commit(sql):
                 raise
             self.lost = False
             raise errors.unknown_outcome(error) from error
@@ -382,6 +382,10 @@ _COMMIT: Final = frontend.query("COMMIT")
 _ROLLBACK: Final = frontend.query("ROLLBACK")
 _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
 _RUN_MANY: Final = frontend.describe("P", "") + frontend.execute("")
+
+
+def _has_commit(sql: str) -> bool:
+    return _COMMITS.search(without_comments(sql, empty_quotes=True)) is not None
 
 
 def _is_rollback(sql: str) -> bool:
