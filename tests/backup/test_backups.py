@@ -324,3 +324,50 @@ def test_hash_sharded_keys_are_restored_with_their_ranges(one, other, tmp_path):
     assert rows(other, "SELECT v FROM t ORDER BY k LIMIT 2") == [(-1,), (-2,)]
     assert rows(other, "SELECT t FROM t WHERE v = -7") == rows(one, "SELECT t FROM t WHERE k = 7") != []
     assert len(rows(other, "SHOW RANGES FROM TABLE t")) == 3
+
+
+@pytest.mark.parametrize(
+    ("partitioning", "change", "mistake"),
+    [
+        (
+            "PARTITION BY LIST (k)",
+            "CREATE TABLE child PARTITION OF p DEFAULT PARTITION BY LIST (k);"
+            "CREATE TABLE leaf PARTITION OF child DEFAULT; INSERT INTO p VALUES (1)",
+            "DROP TABLE child",
+        ),
+        (
+            "PARTITION BY LIST (k)",
+            "CREATE TABLE child (k int) PARTITION BY LIST (k); ALTER TABLE child ATTACH PARTITION older DEFAULT;"
+            "ALTER TABLE p ATTACH PARTITION child DEFAULT",
+            "ALTER TABLE p DETACH PARTITION child",
+        ),
+        ("", "CREATE TABLE child () INHERITS (p); ALTER TABLE older INHERIT child", "DROP TABLE p CASCADE"),
+        ("", "DROP TABLE p; CREATE TABLE p AS TABLE older", "DROP TABLE p"),
+        ("", "DROP TABLE p; ALTER TABLE older RENAME TO p", "ALTER TABLE p RENAME TO older"),
+    ],
+    ids=["subpartition", "attached", "grandchild", "created again", "renamed"],
+)
+def test_an_increment_has_tables_that_came_and_went(one, other, tmp_path, partitioning, change, mistake):
+    one.execute(f"CREATE TABLE older AS SELECT 1 AS k; CREATE TABLE p (k int) {partitioning}")
+    one.execute(f"BACKUP TABLE p INTO '{tmp_path}'")
+    one.execute(change)
+    ((then,),) = rows(one, "SELECT now()")
+    one.execute(mistake)
+    one.execute(f"BACKUP TABLE p INTO LATEST IN '{tmp_path}'")
+    other.execute(f"RESTORE TABLE p FROM LATEST IN '{tmp_path}' AS OF SYSTEM TIME '{then}'")
+    assert rows(other, "TABLE p") == [(1,)]
+
+
+def test_an_increment_has_a_database_that_came_and_went(other, tmp_path):
+    for sql in (
+        "CREATE DATABASE d",
+        f"BACKUP DATABASE d INTO '{tmp_path}'",
+        "DROP DATABASE d",
+        "CREATE DATABASE d",
+    ):
+        other.execute(sql)
+    ((then,),) = rows(other, "SELECT now()")
+    other.execute("DROP DATABASE d")
+    other.execute(f"BACKUP DATABASE d INTO LATEST IN '{tmp_path}'")
+    other.execute(f"RESTORE DATABASE d FROM LATEST IN '{tmp_path}' AS OF SYSTEM TIME '{then}'")
+    assert rows(other, "SELECT count(*) FROM pg_database WHERE datname = 'd'") == [(1,)]

@@ -196,3 +196,27 @@ def test_retention_works_behind_the_encrypted_backups_of_a_lost_cluster(one, oth
     (job,) = rows(one, f"SHOW JOB WHEN COMPLETE {job_id}")
     assert (job[4], job[10]) == ("succeeded", None)
     assert rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files, {KEY}")[0][0] == lost
+
+
+@pytest.mark.parametrize(
+    ("target", "mistake"),
+    [
+        ("TABLE t", "DROP TABLE t"),
+        ("TABLE t", "ALTER TABLE t RENAME TO former"),
+        ("DATABASE d", "DROP DATABASE d"),
+    ],
+)
+def test_a_schedule_fails_once_its_target_is_gone(world, target, mistake):
+    world.at(
+        1,
+        "CREATE DATABASE d",
+        f"CREATE SCHEDULE s FOR BACKUP {target} INTO 'b' RECURRING '4' FULL BACKUP '999999'",
+    )
+    after_jobs(world, 1)
+    ((then,),) = world.at(1, "SELECT now()::text")
+    world.at(1, mistake)
+    assert after_jobs(world, 3) == [("succeeded", False), ("failed", True), ("failed", False)]
+    ((error,),) = world.at(1, "SELECT last_job_error FROM txndb_internal.schedules")
+    assert "does not exist" in error
+    world.at(1, "DROP TABLE IF EXISTS former", f"RESTORE {target} FROM 'b' AS OF SYSTEM TIME '{then}'")
+    assert world.at(1, "TABLE t") == [(1, 10)]

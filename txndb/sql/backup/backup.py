@@ -6,7 +6,7 @@ copied in full, not only its changes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
@@ -49,13 +49,16 @@ def is_described(target: BackupTarget, found: Descriptor) -> bool:
     return not target.databases or not database or database in target.databases
 
 
-def is_copied(target: BackupTarget, table: TableDesc) -> bool:
-    """Whether a backup has a table's rows."""
-    return (
-        not {table.id, *table.parent_ids}.isdisjoint(target.tables)
-        if target.tables
-        else is_described(target, table)
-    )
+def copied_tables(target: BackupTarget, descriptors: Iterable[Descriptor]) -> set[int]:
+    """Return the ids of the tables whose rows a backup has. There may be several versions of a descriptor, and a table
+    is copied if any of them descends from a table of the target."""
+    tables = [table for table in descriptors if isinstance(table, TableDesc)]
+    if not target.tables:
+        return {table.id for table in tables if is_described(target, table)}
+    copied = set(target.tables)
+    while children := {table.id for table in tables if not copied.isdisjoint(table.parent_ids)} - copied:
+        copied |= children
+    return copied
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -150,7 +153,7 @@ class BackupCopy:
     async def _copy_catalog(self, *, is_copied_before: bool) -> list[Index]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
         target = self._backup.target
-        indexes: set[Index] = set()
+        tables: list[TableDesc] = []
         temporary: set[int] = set()
         async for page in self._snapshot.history(*BACKED_UP, Period(self._backup.since, True)):
             kept = []
@@ -162,8 +165,8 @@ class BackupCopy:
                     getattr(found, "schema_id", found.id) in temporary or not is_described(target, found)
                 ):
                     continue
-                if isinstance(found, TableDesc) and is_copied(target, found):
-                    indexes.update(found.index_ids)
+                if isinstance(found, TableDesc):
+                    tables.append(found)
                 if (
                     isinstance(found, RoleDesc) and target.databases
                 ):  # only a cluster's backup restores logins
@@ -173,4 +176,5 @@ class BackupCopy:
                 self._writer.add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
                 if self._writer.pending_bytes >= self._file_bytes:
                     await self._writer.end_file()
-        return sorted(indexes)
+        copied = copied_tables(target, tables)
+        return sorted({index for table in tables if table.id in copied for index in table.index_ids})

@@ -5,10 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.backup.archive import BackupTarget
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.ids import Timestamp
+from txndb.sql.backup.archive import BackupTarget, Manifest, decode_page
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, decode_descriptor
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key, load_catalog
+from txndb.storage.history import Period
+from txndb.txn.api import KV
 
 
 class TargetName(msgspec.Struct, frozen=True):
@@ -57,3 +61,21 @@ class TargetNames(msgspec.Struct, frozen=True):
                 code = "3D000" if self.kind == "DATABASE" else "42P01"
                 raise sql_error(code, f'{self.kind.lower()} "{name}" does not exist', position=name.position)
         return BackupTarget(self.text, tuple(sorted(databases)), tuple(sorted(tables)))
+
+    async def resolve_since(self, kv: KV, base: Manifest, at: Timestamp) -> BackupTarget:
+        """Return the target of `base`, with the objects that have taken one of the names between it and `at`."""
+        target = base.target
+        if not self.names:
+            return target
+        names = {name.parts[-1] for name in self.names}
+        moments = set()
+        async for page in kv.snapshot(at).history(*BACKED_UP, Period(base.at, whole=False)):
+            for key, written_at, value in decode_page(page):
+                descriptor = decode_descriptor(value) if value and is_descriptor_key(key) else None
+                if isinstance(descriptor, TableDesc | DatabaseDesc) and descriptor.name in names:
+                    moments.add((written_at, descriptor.id))
+        for written_at, object_id in sorted(moments):
+            if object_id not in (*target.tables, *target.databases):
+                catalog = await load_catalog(kv.snapshot(Timestamp(written_at)), 0)
+                target = self.resolve(catalog, target)
+        return target

@@ -15,7 +15,7 @@ import msgspec
 from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Index, Manifest, name_prefix
-from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, is_copied
+from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps, job_hold_key
 from txndb.sql.backup.retention import delete_expired
 from txndb.sql.backup.targets import TargetNames
@@ -102,19 +102,24 @@ async def _make_plan(
     catalog = await load_catalog(now, 0)
     # A whole microsecond, so that the time which is shown names exactly this state.
     at = make_timestamp(physical_us(Timestamp(max(now.timestamp or 0, base.at if base else 0))) + 1)
+    earlier_target = base.target if base else None
+    if base is not None:
+        with suppress(SnapshotTooOldError):  # copying the catalog fails too, and explains why
+            earlier_target = await details.target.resolve_since(kv, base, at)
     backup = Manifest(
         cluster_version=kv.version_in_use,
         cluster=services.admin.cluster_name,
         name=f"{name_prefix(at)}-{services.random_bytes(4).hex()}",
         base=base.name if base else "",
-        target=details.target.resolve(catalog, base.target if base else None),
+        target=details.target.resolve(catalog, earlier_target),
         since=base.at if base else at,
         at=at,
         encryption=details.key.derivation if details.key else None,
     )
     check_same_target(archive, last, details.target)
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
-    spared = tuple(table.id for table in tables if not is_copied(backup.target, table))
+    copied = copied_tables(backup.target, tables)
+    spared = tuple(table.id for table in tables if table.id not in copied)
     return BackupPlan(backup, [*base.whole, *base.continued] if base else [], spared)
 
 
@@ -163,7 +168,18 @@ async def resume_backup(session: Session, claim: Claim, details: BackupDetails) 
             await _plan_scheduled(services, archive, details, claim)
         backup = await _BackupRun(session, archive, details, claim).run()
         if backup.schedule:
+            await _check_target_exists(services, details.target, backup)
             await _apply_retention(services, archive, backup, claim)
+
+
+async def _check_target_exists(services: SqlServices, target: TargetNames, backup: Manifest) -> None:
+    """Fail a schedule's job if a name no longer exists. Its incremental backup is written first, because only that
+    covers the time just before the object was dropped."""
+    catalog = await load_catalog(services.kv.snapshot(Timestamp(backup.at)), 0)
+    try:
+        target.resolve(catalog, base=None)
+    except SqlError as error:
+        raise sql_error(error.code, f'backup "{backup.name}" is written, but {error.message}') from None
 
 
 async def _plan_scheduled(

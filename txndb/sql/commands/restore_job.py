@@ -12,7 +12,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.backup.archive import Archive, BackupTarget, Index, Manifest, name_prefix
-from txndb.sql.backup.backup import is_copied
+from txndb.sql.backup.backup import copied_tables
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
@@ -225,23 +225,20 @@ def _select_databases(
 def _tables(details: RestoreDetails, source: Catalog, target: BackupTarget) -> list[TableDesc]:
     if not details.target.names:
         return _with_children(
-            source, target, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
+            source, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
         )
     databases, found = source.databases(), []
+    copied = copied_tables(target, source.descriptors.values())
     for name in details.target.names:
         table = details.target.find_table(source, name, databases[0].name if len(databases) == 1 else "")
-        if table is None or not is_copied(target, table):
+        if table is None or table.id not in copied:
             raise sql_error("42P01", f'table "{name}" is not in the backup', position=name.position)
         found.append(table)
-    return _with_children(source, target, found)
+    return _with_children(source, found)
 
 
-def _with_children(source: Catalog, target: BackupTarget, tables: list[TableDesc]) -> list[TableDesc]:
-    found = {one.id: one for table in tables for one in hierarchy_of(source, table)}
-    for table in found.values():
-        if not is_copied(target, table):
-            raise sql_error("42P01", f'table "{table.name}" is not in the backup')
-    return list(found.values())
+def _with_children(source: Catalog, tables: list[TableDesc]) -> list[TableDesc]:
+    return list({member.id: member for table in tables for member in hierarchy_of(source, table)}.values())
 
 
 def _select_tables(
