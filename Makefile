@@ -24,7 +24,7 @@ PYTEST_ARGS ?= -n 2 --dist worksteal
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test sqlalchemy-2.0 check golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test sqlalchemy-2.0 duckdb-1.5.6 check golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -57,6 +57,10 @@ check: docs
 sqlalchemy-2.0: $(STAMP)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ SQLAlchemy==2.0.30
 	PYTHONPATH=$(VENV)/$@ $(BIN)/python -m pytest -q tests/client/test_sqlalchemy.py
+
+duckdb-1.5.6: $(STAMP)
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ duckdb==1.5.6
+	PYTHONPATH=$(VENV)/$@ $(BIN)/python -m pytest -q tests/fuzz/test_duckdb_passes.py tests/cluster/columnar/test_duckdb.py
 
 golden: $(STAMP)
 	TXNDB_REWRITE_GOLDEN=1 $(BIN)/python -m pytest -q -p no:randomly tests -k golden

@@ -2,7 +2,7 @@
 
 Nothing here is durable: the database has no log, and its directory is emptied when it is opened. DuckDB starts no
 threads, so a statement runs on the thread that calls it. It loads no extension, and can touch no file outside of that
-directory (rule V6).
+directory (rule V6). Its optimizer runs only the passes on an allow-list (rule V7).
 """
 
 from __future__ import annotations
@@ -19,6 +19,19 @@ import pyarrow as pa
 from txndb.errors import ColumnarError, ColumnarMemoryError, ColumnarStoreError
 
 BATCH_ROWS: Final = 65_536
+OPTIMIZER_PASSES: Final = frozenset(
+    (
+        "build_side_probe_side",
+        "column_lifetime",
+        "filter_pushdown",
+        "in_clause",
+        "join_filter_pushdown",
+        "join_order",
+        "top_n",
+        "unused_columns",
+    )
+)
+"""Each of these pays, as `docs/performance.md` shows, and is tested by `tests/fuzz/test_duckdb_passes.py`."""
 Statement = tuple[str, Mapping[str, Any]]
 
 
@@ -44,6 +57,8 @@ class DuckDatabase:
                 directory.mkdir(0o700)
             self._connection = duckdb.connect(config=config)
             self._attach(None if in_memory else directory)
+            self._allow_passes(OPTIMIZER_PASSES)
+            self._lock_configuration()
         except (duckdb.Error, OSError) as error:
             raise ColumnarStoreError(f"DuckDB cannot start: {error}") from error
         warm_up = self.connect()  # both libraries import more when they are first used
@@ -57,7 +72,15 @@ class DuckDatabase:
             path = str(directory / "copies.duckdb").replace("'", "''")
             execute(f"ATTACH '{path}' AS copies (RECOVERY_MODE 'no_wal_writes', STORAGE_VERSION 'latest')")
         execute("PRAGMA disable_checkpoint_on_shutdown")
-        execute("SET enable_external_access = false; SET lock_configuration = true")
+
+    def _allow_passes(self, allowed: frozenset[str]) -> None:
+        """Disable all other passes that this version of DuckDB has."""
+        passes = self._connection.execute("SELECT name FROM duckdb_optimizers()").fetchall()
+        disabled = ",".join(name for (name,) in passes if name not in allowed)
+        self._connection.execute(f"SET disabled_optimizers = '{disabled}'")
+
+    def _lock_configuration(self) -> None:
+        self._connection.execute("SET enable_external_access = false; SET lock_configuration = true")
 
     def connect(self) -> DuckConnection:
         """Return a connection for one call. This does not block."""

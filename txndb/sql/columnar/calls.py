@@ -23,8 +23,10 @@ MOMENT_US_MAX: Final = 1900 * 365 * DAY_US
 """Calendar arithmetic is translated for finite values this close to the year 2000."""
 _DATE_FIELDS: Final = ("year", "quarter", "month", "week", "day", "dow", "isodow", "doy", "isoyear")
 _DAYS: Final = ("year", "quarter", "month", "week", "day")
-WILDCARDS_MAX: Final = 3
-"""DuckDB backtracks over the % signs of a pattern that also has _ or an escape, and cannot be interrupted meanwhile."""
+SEARCH_BYTES_MAX: Final = 256
+"""DuckDB cannot interrupt a search in a text, whose time is the product of both lengths (rule V7)."""
+BACKTRACKING_BYTES_MAX: Final = 32
+"""This lower limit is for patterns that DuckDB matches character by character."""
 
 
 class Arguments(Protocol):
@@ -259,6 +261,19 @@ def _ascii(sql: str) -> str:
     return f"(CASE WHEN strlen({sql}) > length({sql}) THEN {FAILS} ELSE {sql} END)"
 
 
+def _matches_in_linear_time(pattern: str) -> bool:
+    """If a pattern has _ or an escape, DuckDB tries every position for each % but those at the end."""
+    searches = pattern.replace("\\\\", "_").replace("\\%", "_").rstrip("%").count("%")
+    if searches and ("_" in pattern or "\\" in pattern):
+        return searches == 1 and len(pattern.encode()) <= BACKTRACKING_BYTES_MAX
+    return not searches or len(pattern.encode()) <= SEARCH_BYTES_MAX
+
+
+def _short(sql: str) -> str:
+    """Guard a text that is searched for."""
+    return f"(CASE WHEN strlen({sql}) > {SEARCH_BYTES_MAX} THEN {FAILS} ELSE {sql} END)"
+
+
 def _like(given: Arguments, call: Call) -> Value:
     if call.args[0].type.oid not in _TEXTS | {t.BPCHAR.oid}:
         refuse(call)
@@ -266,8 +281,11 @@ def _like(given: Arguments, call: Call) -> Value:
     if pattern is None:
         return _null(given, call)
     ignores_case, has_escapes = call.name.endswith("*"), "\\" in pattern
-    backtracks = (has_escapes or "_" in pattern) and pattern.count("%") > WILDCARDS_MAX
-    if backtracks or pattern.endswith("\\") or (ignores_case and not pattern.isascii()):
+    if (
+        not _matches_in_linear_time(pattern)
+        or pattern.endswith("\\")
+        or (ignores_case and not pattern.isascii())
+    ):
         raise ColumnarError("this pattern is not supported")
     if ignores_case:
         text, pattern = f"lower({_ascii(text)})", pattern.lower()
@@ -317,7 +335,7 @@ CALLS: Final[dict[str, Callable[[Arguments, Call], Value]]] = {
     **dict.fromkeys(("~~", "!~~", "~~*", "!~~*"), _like),
     **dict.fromkeys(("substring", "substr", "left", "right"), _substring),
     **dict.fromkeys(("length", "char_length", "character_length"), _of_texts("length({0})")),
-    **dict.fromkeys(("position", "strpos"), _of_texts("strpos({0}, {1})")),
+    **dict.fromkeys(("position", "strpos"), _of_texts(f"strpos({{0}}, {_short('{1}')})")),
     **dict.fromkeys(("starts_with", "^@"), _of_texts("starts_with({0}, {1})")),
     **{name: _of_texts(f"{name}({_ascii('{0}')})") for name in ("lower", "upper")},
     "btrim": _of_texts("trim({0}, ' ')"),

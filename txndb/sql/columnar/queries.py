@@ -28,12 +28,15 @@ from txndb.sql.catalog.columnar import (
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.aggregates import ROWS_MAX, Accumulate, aggregate, count_of, sort_item, window
+from txndb.sql.columnar.conditions import Conditions, reads_outer
 from txndb.sql.columnar.expressions import Expressions, Parameters
 from txndb.sql.columnar.values import Value
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, columns_of, walk
+from txndb.sql.plan.expr import Col, Expr, columns_of
 from txndb.sql.types.zones import UTC, Zone
 
+GROUPING_DEPTH_MAX: Final = 14
+"""Each nested grouping doubles the time of DuckDB's planning, which cannot be interrupted (rule V7)."""
 _PARAMETER: Final = re.compile(r"\$(p\d+)")
 _DECORRELATED: Final = (lo.Scan, lo.Filter, lo.Project, lo.Aggregation, lo.Apply)
 """The operators that may read an outer row, besides inner joins. Others are not left to DuckDB's decorrelation."""
@@ -63,17 +66,19 @@ class Relation(NamedTuple):
 class SelectList:
     """The columns of a subquery. Equal expressions share one."""
 
-    def __init__(self, new_name: Callable[[], str]) -> None:
+    def __init__(self, new_name: Callable[[str], str]) -> None:
         self._new_name = new_name
         self.names: dict[str, str] = {}
 
     def define(self, sql: str) -> str:
         if sql not in self.names:
-            self.names[sql] = self._new_name()
+            self.names[sql] = self._new_name(sql)
         return self.names[sql]
 
     def __str__(self) -> str:
-        return ", ".join(f"{sql} AS {name}" for sql, name in self.names.items()) or f"1 AS {self._new_name()}"
+        return (
+            ", ".join(f"{sql} AS {name}" for sql, name in self.names.items()) or f"1 AS {self._new_name('1')}"
+        )
 
 
 class Translator:
@@ -94,6 +99,8 @@ class Translator:
         """The table of each scan, and how many columns it reads."""
         self._summaries, self._zone, self._is_distributed = summaries, zone, is_distributed
         self._numbers = count(1)
+        self._conditions = Conditions()
+        self._grouping_depth = 0
         self._outer: dict[int, Value] = {}
         self._correlated: set[int] = set()
         self._sets: dict[int, tuple[Value, str]] = {}
@@ -123,6 +130,16 @@ class Translator:
     def _name(self) -> str:
         return f"n{next(self._numbers)}"
 
+    def _column_name(self, definition: str) -> str:
+        name = self._name()
+        self._conditions.note_definition(name, definition)
+        return name
+
+    def _filtered(self, rows: Relation, exprs: Sequence[Expr]) -> Relation:
+        return rows._replace(
+            conditions=(*rows.conditions, *self._conditions.translate(self._over(rows), exprs))
+        )
+
     def _over(self, *relations: Relation) -> Expressions:
         columns = {column: value for one in relations for column, value in one.values.items()}
         return Expressions(self.parameters, self._zone, columns, self._outer, self._sets)
@@ -136,7 +153,14 @@ class Translator:
         )
         if self._correlated and not may_correlate and lo.outer_params(node) & self._correlated:
             raise ColumnarError("this kind of correlated subquery is not supported")
+        groups = isinstance(node, lo.Aggregation | lo.Distinct) or (
+            isinstance(node, lo.SetOp) and not node.all
+        )
+        self._grouping_depth += groups
+        if self._grouping_depth > GROUPING_DEPTH_MAX:
+            raise ColumnarError("the statement is nested too deeply")
         rows = translate(self, node)
+        self._grouping_depth -= groups
         if len(rows.source) > v.TEXT_CHARACTERS_MAX:
             raise ColumnarError("the statement is too large")
         return rows
@@ -150,7 +174,7 @@ class Translator:
     def _input(self, node: lo.Logical) -> Relation:
         """Translate the input of an operator, which joins the input's fragment unless it reads other queries."""
         rows = self._relation(node.inputs()[0])
-        return self._gathered(rows) if any(map(_reads_outer, lo.exprs_of(node))) else rows
+        return self._gathered(rows) if any(map(reads_outer, lo.exprs_of(node))) else rows
 
     def _subquery(self, select: SelectList, rows: Relation, tail: str = "") -> str:
         """Return a SELECT as an item of FROM. A fragment ends here."""
@@ -162,7 +186,7 @@ class Translator:
 
     def _closed(self, rows: Relation, tail: str = "", select: SelectList | None = None) -> Relation:
         """Make a relation a subquery."""
-        select = select or SelectList(self._name)
+        select = select or SelectList(self._column_name)
         values = {column: value.mapped(select.define) for column, value in rows.values.items()}
         order = tuple((select.define(key), direction) for key, direction in rows.order)
         return Relation(self._subquery(select, rows, tail), values, (), order)
@@ -179,11 +203,10 @@ class Translator:
             rows = self._table(node, read)
         else:
             rows = self._union([self._member(node, member, read) for member in node.members], "UNION ALL")
-        early = [one for one in node.filters if not _reads_outer(one)]
-        rows = rows._replace(conditions=self._over(rows).conditions(early))
-        if late := [one for one in node.filters if _reads_outer(one)]:
-            rows = self._gathered(rows)
-            rows = rows._replace(conditions=(*rows.conditions, *self._over(rows).conditions(late)))
+        early = [one for one in node.filters if not reads_outer(one)]
+        rows = self._filtered(rows, early)
+        if late := [one for one in node.filters if reads_outer(one)]:
+            rows = self._filtered(self._gathered(rows), late)
         return rows._replace(
             values={column: value for column, value in rows.values.items() if column in needed}
         )
@@ -192,8 +215,8 @@ class Translator:
         rows = self._table(member, read)
         if rows.values.keys() != read:
             raise ColumnarError("a system column of a hierarchy is not supported")
-        early = [one for one in node.filters if not _reads_outer(one)] if self._is_distributed else []
-        return self._gathered(rows._replace(conditions=self._over(rows).conditions(early)))
+        early = [one for one in node.filters if not reads_outer(one)] if self._is_distributed else []
+        return self._gathered(self._filtered(rows, early))
 
     def _table(self, node: lo.Scan, read: set[int]) -> Relation:
         table, alias = node.table, self._name()
@@ -240,8 +263,7 @@ class Translator:
     # --- operators with one input
 
     def _filter(self, node: lo.Filter) -> Relation:
-        rows = self._input(node)
-        return rows._replace(conditions=(*rows.conditions, *self._over(rows).conditions(node.conditions)))
+        return self._filtered(self._input(node), node.conditions)
 
     def _barrier(self, node: lo.Barrier) -> Relation:
         """DuckDB moves no condition below a LIMIT. Otherwise its failure on a hidden row would show in EXPLAIN."""
@@ -277,7 +299,7 @@ class Translator:
     ) -> Relation:
         """Group rows. `calls` makes the values of the aggregates, from a function that takes whether one is DISTINCT.
         If the rows are a fragment, it computes partial aggregates."""
-        inputs, groups, merged = (SelectList(self._name) for _ in range(3))
+        inputs, groups, merged = (SelectList(self._column_name) for _ in range(3))
 
         def define(sql: str, merge: str) -> str:
             return (
@@ -341,7 +363,7 @@ class Translator:
         rows, first = self._local(node.input), node.calls[0]
         if rows.order and not isinstance(node.input, lo.Window) and not first.order:
             raise ColumnarError("a window that relies on the order of its input is not supported")
-        given, select = self._over(rows), SelectList(self._name)
+        given, select = self._over(rows), SelectList(self._column_name)
         partition = [given.value(key) for key in first.partition]
         rows = rows._replace(
             order=tuple(sort_item(given.value(key), *direction) for key, *direction in first.order)
@@ -363,7 +385,9 @@ class Translator:
             left, right = right, left
         if node.kind != "INNER":
             left, right = self._closed(left) if node.kind == "FULL" else left, self._closed(right)
-        conditions = self._over(left, right).conditions(node.conditions)
+        conditions = self._conditions.translate(
+            self._over(left, right), node.conditions, left=left.values, is_inner=node.kind == "INNER"
+        )
         values = left.values if node.kind in ("SEMI", "ANTI") else left.values | right.values
         order = left.order if node.keeps_order else ()
         if node.kind == "INNER":
@@ -381,7 +405,7 @@ class Translator:
         selects: list[list[str]] = [[] for _ in members]
 
         def define(parts: list[str]) -> str:
-            name = self._name()
+            name = self._column_name(" ".join(parts))
             for select, part in zip(selects, parts, strict=True):
                 select.append(f"{part} AS {name}")
             return name
@@ -447,10 +471,6 @@ class Translator:
         name, rows = self._ctes[node.number]
         values = {column.id: rows.values[at] for at, column in enumerate(node.columns)}
         return self._closed(rows._replace(source=name, values=values))
-
-
-def _reads_outer(expr: Expr) -> bool:
-    return any(isinstance(node, Param) and node.index >= OUTER_PARAM for node in walk(expr))
 
 
 def _group_by(names: Sequence[str]) -> str:

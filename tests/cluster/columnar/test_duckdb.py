@@ -1,0 +1,81 @@
+"""DuckDB gets no query that its optimizer answers wrongly, or that it cannot interrupt (rule V7)."""
+
+import pytest
+
+import txndb
+from tests.duckdb_probe import probing
+from tests.fuzz.test_columnar import answer
+
+
+@pytest.fixture(scope="module")
+def probe():
+    with probing() as probe:
+        yield probe
+
+
+@pytest.fixture(scope="module")
+def connection(probe):
+    with txndb.connect(":memory:", autocommit=True) as connection:
+        connection.execute(
+            "CREATE TABLE t AS SELECT g AS id, g % 4 AS a, CASE WHEN g % 4 > 0 AND g > 8 THEN g END AS b, "
+            "'text ' || g AS body FROM generate_series(1, 60) g"
+        )
+        yield connection
+
+
+def compare(connection, probe, query):
+    """Check that copies and rows agree, and return the text of what DuckDB has answered."""
+    probe.answered.clear()
+    on_rows = answer(connection, "off", query)
+    assert isinstance(on_rows, list)
+    assert answer(connection, "on", query) == on_rows
+    return " ".join(text for text, _ in probe.answered)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM t WHERE NOT (a = b OR (a IS NULL AND b IS NULL))",
+        "WITH l AS MATERIALIZED (TABLE t) SELECT id, EXISTS (SELECT FROM l o WHERE o.a = l.a AND o.b <> l.b) FROM l",
+        "SELECT a, b FROM (SELECT a, b + 1 AS b, row_number() OVER (PARTITION BY a ORDER BY b + 1 DESC NULLS LAST) "
+        "AS place FROM t) ranked WHERE place = 1",
+        "SELECT id, a FROM (SELECT id, a, row_number() OVER (ORDER BY a) AS place FROM t WHERE a * id = 59) ranked "
+        "WHERE place = 1",
+    ],
+)
+def test_queries_that_disabled_passes_answer_wrongly(connection, probe, query):
+    assert "copies." in compare(connection, probe, f"{query} ORDER BY 1")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "is_sent"),
+    [("%t%x%1", True), ("%x_ 1%", True), ("%t%e%x_", False), ("%t%e\\%", False), ("%" + "x" * 300, False)],
+)
+def test_only_cheap_patterns_are_sent(connection, probe, pattern, is_sent):
+    sent = compare(connection, probe, f"SELECT count(*) FROM t WHERE body LIKE '{pattern}'")
+    assert ("LIKE" in sent) == is_sent
+
+
+def test_a_long_text_is_not_searched_for(connection, probe):
+    assert "strpos" not in compare(connection, probe, "SELECT sum(strpos(body, repeat('x', 300))) FROM t")
+
+
+def test_a_third_inequality_is_tested_outside_of_the_join(connection, probe):
+    compare(connection, probe, "SELECT count(*) FROM t JOIN t u ON t.id > u.a AND t.a < u.id AND t.b <> u.b")
+    text, parameters = probe.answered[-1]
+    ((_, plan),) = probe.execute((f"EXPLAIN (FORMAT json) {text}", parameters))
+    assert '"FILTER"' in plan
+
+
+def test_a_condition_that_is_slow_to_plan_is_not_sent(connection, probe):
+    total = "a"
+    for _ in range(9):
+        total = f"({total} + {total})"
+    assert "+" not in compare(connection, probe, f"SELECT count(*) FROM t WHERE {total} > 0")
+
+
+def test_deeply_nested_groupings_are_not_sent_whole(connection, probe):
+    source = "t"
+    for _ in range(15):
+        source = f"(SELECT a + 1 AS a FROM {source} GROUP BY 1) grouped"
+    assert compare(connection, probe, f"SELECT a FROM {source} ORDER BY 1").count("GROUP BY") < 15

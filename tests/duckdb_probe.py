@@ -1,0 +1,48 @@
+"""Shows what embedded nodes send to DuckDB, and how DuckDB plans it with other optimizer passes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from txndb.storage.duck import OPTIMIZER_PASSES, DuckConnection, DuckDatabase, Statement
+
+
+class DuckProbe:
+    """The DuckDB that was opened last, and the queries that it has answered."""
+
+    def __init__(self) -> None:
+        self.database: DuckDatabase
+        self.answered: list[Statement] = []
+
+    @contextmanager
+    def with_passes(self, passes: frozenset[str]) -> Iterator[None]:
+        self.database._allow_passes(passes)
+        try:
+            yield
+        finally:
+            self.database._allow_passes(OPTIMIZER_PASSES)
+
+    def execute(self, statement: Statement) -> list[tuple]:
+        return self.database._connection.execute(*statement).fetchall()
+
+
+@contextmanager
+def probing() -> Iterator[DuckProbe]:
+    """Record queries, and leave DuckDB's configuration unlocked."""
+    probe = DuckProbe()
+    query = DuckConnection.query
+
+    def recording_query(connection, statement, *arguments):
+        result = query(connection, statement, *arguments)
+        probe.answered.append(statement)
+        return result
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            DuckDatabase, "_lock_configuration", lambda database: setattr(probe, "database", database)
+        )
+        patch.setattr(DuckConnection, "query", recording_query)
+        yield probe

@@ -1,0 +1,107 @@
+"""Translates the conditions of filters and joins into forms that DuckDB can interrupt (rule V7).
+
+DuckDB notices an interrupt only between batches of rows, which has two consequences.
+
+- A join finds candidate pairs by its equalities, or else by two inequalities. It tests any further comparisons in a
+  loop that ends only when a pair passes. Such comparisons are hidden in a CASE, which is tested batch by batch.
+- Planning is not interrupted. To push a condition into a subquery, DuckDB replaces each name by its definition, so the
+  condition can grow exponentially. Its final size is therefore limited.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from txndb.errors import ColumnarError
+from txndb.sql.columnar.expressions import Expressions, is_constant
+from txndb.sql.plan import expr as ex
+
+REFERENCES_MAX: Final = 500
+"""A condition may refer to columns this often. The time to plan it is quadratic in this number."""
+RANGE_COMPARISONS_MAX: Final = 2
+"""This limit is for a whole query, because DuckDB may bring the conditions of several joins together."""
+_RANGE_OPERATORS: Final = ("<", "<=", ">", ">=")
+_NAME: Final = re.compile(r"(?<!AS )\bn\d+\b")
+
+
+class Conditions:
+    """Translates the conditions of one query."""
+
+    def __init__(self) -> None:
+        self._references: dict[str, int] = {}
+        self._range_comparisons = 0
+
+    def note_definition(self, name: str, sql: str) -> None:
+        """Remember that a subquery has a column with this name and expression."""
+        self._references[name] = self._count_references(sql)
+
+    def _count_references(self, sql: str) -> int:
+        return sum(self._references.get(name) or 1 for name in _NAME.findall(sql))
+
+    def translate(
+        self,
+        given: Expressions,
+        exprs: Sequence[ex.Expr],
+        *,
+        left: Collection[int] = (),
+        is_inner: bool = True,
+    ) -> tuple[str, ...]:
+        """Translate the conditions of a filter, or of a join whose left input has the columns `left`."""
+        texts = given.conditions(exprs)
+        if any(self._count_references(text) > REFERENCES_MAX for text in texts):
+            raise ColumnarError("a condition is too large")
+        operators = [_linking_operator(expr, left) for expr in exprs]
+        has_key = "=" in operators
+        if has_key and not is_inner:
+            return texts  # with a CASE, DuckDB would compare all pairs, and not only those of one key
+        translated = []
+        for expr, text, operator in zip(exprs, texts, operators, strict=True):
+            if (
+                operator in _RANGE_OPERATORS
+                and not has_key
+                and self._range_comparisons < RANGE_COMPARISONS_MAX
+            ):
+                self._range_comparisons += 1
+            elif _may_be_residual(expr):
+                text = f"(CASE WHEN {text} THEN true ELSE false END)"
+            translated.append(text)
+        return tuple(translated)
+
+
+def reads_outer(expr: ex.Expr) -> bool:
+    """Return whether an expression reads a value of another query."""
+    return any(isinstance(node, ex.Param) and node.index >= ex.OUTER_PARAM for node in ex.walk(expr))
+
+
+def _operator(expr: ex.Expr) -> str:
+    """Return the operator of a comparison of two variable operands, or else an empty string."""
+    if isinstance(expr, ex.IsDistinct):
+        operator = "=" if expr.negated else "<>"
+    elif isinstance(expr, ex.Call) and expr.name in ("=", "<>", *_RANGE_OPERATORS):
+        operator = expr.name
+    else:
+        return ""
+    return "" if any(map(is_constant, expr.children())) else operator
+
+
+def _linking_operator(expr: ex.Expr, left: Collection[int]) -> str:
+    """Return the operator of a comparison whose operands come from different inputs, or else an empty string."""
+    operator = _operator(expr)
+    if not operator:
+        return ""
+    first, second = (_inputs_of(operand, left) for operand in expr.children())
+    return operator if first.isdisjoint(second) else ""
+
+
+def _inputs_of(expr: ex.Expr, left: Collection[int]) -> set[str]:
+    inputs = {"left" if column in left else "right" for column in ex.columns_of(expr)}
+    return inputs | {"outer"} if reads_outer(expr) else inputs
+
+
+def _may_be_residual(expr: ex.Expr) -> bool:
+    """Return whether DuckDB could make a join's comparison of a condition, other than an equality."""
+    if isinstance(expr, ex.Not | ex.And):
+        return any(map(_operator, ex.walk(expr)))
+    return _operator(expr) not in ("", "=")
