@@ -160,7 +160,7 @@ class NodeCore:
 
     def validate(self) -> None:
         self.node.validate()
-        self._log_size.check(self.node.store, self._env.host.disk)
+        self._log_size.check(self.node.store, self._env.host.disk.sizes())
         if self.node.placement.consistency.differing_count:
             raise InternalError("a check has found replicas that differ")
         if TIER in self.node.options.locality and (wrong := shared_machine(self.node)):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from txndb.cluster.replicas.store import Store
 from txndb.errors import InternalError
-from txndb.sim.machine.disk import SimDisk
 
 
 class LogSizeWatch:
@@ -19,11 +18,10 @@ class LogSizeWatch:
         self._sealed: list[str] = []
         self._compactions_completed = 0
 
-    def check(self, store: Store, disk: SimDisk) -> None:
-        """Raise `InternalError` if a compaction since the last call has left too much of the log."""
+    def check(self, store: Store, sizes: dict[str, int]) -> None:
+        """Raise `InternalError` if a compaction since the last call has left too much of the files `sizes`."""
         if store.compactions:
             return
-        sizes = disk.sizes()
         if store.compactions_completed > self._compactions_completed:
             kept_bytes = sum(sizes.get(name, 0) for name in self._sealed)
             allowed_bytes = self._bytes_max + store.log.moved_bytes()
