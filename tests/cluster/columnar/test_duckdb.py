@@ -20,8 +20,8 @@ def connection(probe):
             "CREATE TABLE t AS SELECT g AS id, g % 4 AS a, CASE WHEN g % 4 > 0 AND g > 8 THEN g END AS b, "
             "'text ' || g AS body FROM generate_series(1, 60) g"
         )
-        connection.execute("CREATE TABLE orders (id int PRIMARY KEY, a int NOT NULL)")
-        connection.execute("INSERT INTO orders SELECT id, a FROM t")
+        connection.execute("CREATE TABLE orders (id int PRIMARY KEY, a int NOT NULL, paid bool NOT NULL)")
+        connection.execute("INSERT INTO orders SELECT id, a, a > 1 FROM t")
         connection.execute("CREATE TABLE lines (id int PRIMARY KEY, a int, b int)")
         connection.execute(
             "INSERT INTO lines VALUES (1, 1, 10), (2, 1, 20), (3, 1, NULL), (4, 2, 10), (5, 2, NULL)"
@@ -44,8 +44,8 @@ def compare(connection, probe, query):
         "SELECT id FROM t WHERE NOT (a = b OR (a IS NULL AND b IS NULL)) ORDER BY id",
         "WITH l AS MATERIALIZED (SELECT * FROM lines) "
         "SELECT id, EXISTS (SELECT FROM l other WHERE other.a = l.a AND other.b <> l.b) FROM l ORDER BY id",
-        "SELECT a, best FROM (SELECT a, CASE WHEN a > 1 THEN id END AS best, row_number() OVER (PARTITION BY a "
-        "ORDER BY CASE WHEN a > 1 THEN id END DESC NULLS LAST) AS place FROM orders) ranked WHERE place = 1 ORDER BY a",
+        "SELECT a, best FROM (SELECT a, CASE WHEN paid THEN id END AS best, row_number() OVER (PARTITION BY a "
+        "ORDER BY CASE WHEN paid THEN id END DESC NULLS LAST) AS place FROM orders) ranked WHERE place = 1 ORDER BY a",
         "SELECT id, a FROM (SELECT id, a, row_number() OVER (ORDER BY a) AS place FROM orders WHERE a > 1000) "
         "ranked WHERE place = 1",
     ],
