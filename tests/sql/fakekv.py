@@ -280,6 +280,9 @@ class FakeTxn:
     def savepoint(self) -> int:
         return len(self.undo)
 
+    def release_savepoint(self, savepoint: int) -> None:
+        """The undo log is kept until the end of the transaction."""
+
     def rollback_to(self, savepoint: int) -> None:
         self._check_lost()
         while len(self.undo) > savepoint:

@@ -120,6 +120,13 @@ class Snapshot(ReadView, Protocol):
         version 3 on."""
 
 
+class UnlockedView(Snapshot, Protocol):
+    """A snapshot with a transaction's own writes overlaid."""
+
+    savepoint: int | None
+    """If this is set, the view hides the writes since that savepoint, which must be open."""
+
+
 class Validity(Protocol):
     """The interval in which a transaction may commit. Its end may move while the transaction runs (rule D3)."""
 
@@ -148,7 +155,7 @@ class Txn(ReadView, Protocol):
     asking: int
     """The number of its unanswered lock request, or 0 if there is none."""
     newest_locked: Timestamp
-    """The newest version that `get` and `claim` have found."""
+    """The newest version that `get` and `claim` have found since the caller last reset this."""
     writes: dict[bytes, bytes | None]
     """The write buffer, in which None deletes a key. Only `put` and `delete` may change it."""
 
@@ -178,7 +185,7 @@ class Txn(ReadView, Protocol):
     def delete(self, key: bytes) -> None:
         """Buffer a deletion."""
 
-    def unlocked_view(self, *, at_once: bool = False) -> Snapshot:
+    def unlocked_view(self, *, at_once: bool = False) -> UnlockedView:
         """Return a view of current data that takes no locks. Its timestamp is fixed by its first read or, with
         `at_once`, immediately, and then the commit is ordered after it."""
 
@@ -203,6 +210,9 @@ class Txn(ReadView, Protocol):
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE without reading them."""
 
+    async def try_lock(self, keys: Sequence[bytes]) -> bool:
+        """Like `lock`, but return False instead of waiting for a running transaction."""
+
     async def lock_span(self, start: bytes, end: bytes) -> None:
         """Lock [start, end) EXCLUSIVE without reading it; from cluster version 2 on."""
 
@@ -214,7 +224,10 @@ class Txn(ReadView, Protocol):
         yet. A rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one."""
 
     def savepoint(self) -> int:
-        """Return a mark in the write buffer."""
+        """Open a savepoint in the write buffer, which keeps overwritten values until it is released."""
+
+    def release_savepoint(self, savepoint: int) -> None:
+        """End a savepoint and all later ones, and keep their writes."""
 
     def rollback_to(self, savepoint: int) -> None:
         """Undo buffered writes after the mark; locks are kept (rule K2). `RetryError` if the attempt is known to have

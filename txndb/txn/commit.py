@@ -103,7 +103,9 @@ class Commit:
         try:
             must_be_bounded(self._gateway)
             keys = self._keys = (
-                sorted(self._writes) if len(self._writes) <= SMALL_KEYS_MAX else await txn.written()
+                sorted(self._writes)
+                if len(self._writes) <= SMALL_KEYS_MAX
+                else await txn.buffer.sorted_keys()
             )
             if keys:  # the anchor's locks are freed first, one round before the others
                 self._anchor = txn.contended if txn.contended in self._writes else keys[0]

@@ -47,7 +47,6 @@ from txndb.txn import optimistic_scan
 from txndb.txn.api import Claim, KeyValue, Lock, LockMark, ScanOptions, Span, SpanBatch, Validity
 from txndb.txn.commit import Commit, key_exists
 from txndb.txn.gateway import Gateway, must_be_bounded
-from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 from txndb.txn.multispan import MultiSpanScan, one_by_one
 from txndb.txn.readahead import read_ahead
 from txndb.txn.recovery import gather
@@ -55,6 +54,7 @@ from txndb.txn.refilter import is_expression_error, refiltered
 from txndb.txn.routing import Sender
 from txndb.txn.unlocking import Locks, pop_after, spans_to_release
 from txndb.txn.upgrades import Upgrading
+from txndb.txn.write_buffer import WriteBuffer
 from txndb.versions import Since
 
 ENDING_S: Final = 0.2
@@ -315,11 +315,7 @@ class Transaction(Reads, Upgrading):
     grace_us = DEADLOCK_TIMEOUT_US
     asking = 0
     asked_key = b""
-    _write_bytes = _requests = 0
-    _undo: list[tuple[bytes, bytes | None, bool]] | None = None
-    """The buffer's previous content for each write, from the first savepoint on."""
-    _order: KeyOrder | None = None
-    """The keys of `writes`, and some that a savepoint took back. It is made when there are many, or for a scan."""
+    _requests = 0
     _validity: Validity | None = None
     _wound = ""
     _wound_key = _winner = b""
@@ -343,7 +339,9 @@ class Transaction(Reads, Upgrading):
         """The keys known to be locked EXCLUSIVE. Not a set, which Python's garbage collector would scan."""
         self._shared: Locks = {}
         """The keys and spans that a READ COMMITTED transaction has locked SHARED."""
-        self.writes: dict[bytes, bytes | None] = {}
+        self.buffer = WriteBuffer(gateway.limits)
+        self.writes = self.buffer.writes
+        self.put = self.buffer.put
         self.absent: list[bytes] = []
         """The keys that must have no stored value at the commit."""
         self.passed: list[optimistic_scan.OptimisticPage] = []
@@ -370,64 +368,18 @@ class Transaction(Reads, Upgrading):
         """Buffer a deletion."""
         self.put(key, None)
 
-    def put(self, key: bytes, value: bytes | None) -> None:
-        """Buffer a write."""
-        self._write_bytes += len(key) + (len(value) if value is not None else 0)
-        limits = self._gateway.limits
-        if self._write_bytes > limits.transaction_bytes:
-            raise LimitError(
-                f"a transaction may write at most {limits.transaction_bytes} bytes",
-                hint="Split it into several transactions.",
-            )
-        if len(self.writes) >= limits.transaction_keys and key not in self.writes:
-            raise LimitError(
-                f"a transaction may write at most {limits.transaction_keys} rows and index entries",
-                hint="Split it into several transactions.",
-            )
-        if self._undo is not None:
-            self._undo.append((key, self.writes.get(key), key in self.writes))
-        if self._order is not None:
-            if key not in self.writes:
-                self._order.add(key)
-        elif len(self.writes) >= GET_KEYS_MAX:
-            self._ordered().add(key)
-        self.writes[key] = value
-
-    def _ordered(self) -> KeyOrder:
-        if self._order is None:
-            self._order = KeyOrder()
-            for key in self.writes:
-                self._order.add(key)
-        return self._order
-
-    async def written(self) -> Sequence[bytes]:
-        """Return the written keys, ascending. This yields to other tasks while it sorts."""
-        writes = self.writes
-        if len(writes) < RUN_KEYS:
-            return sorted(writes)
-        keys: list[bytes] = []
-        for piece in self._ordered().pieces():
-            if keys:
-                await asyncio.sleep(0)
-            keys += [key for key in piece if key in writes]
-        return tuple(keys)
-
     def savepoint(self) -> int:
-        """Return a mark in the write buffer."""
-        if self._undo is None:
-            self._undo = []
-        return len(self._undo)
+        """Open a savepoint in the write buffer."""
+        return self.buffer.savepoint()
 
     def rollback_to(self, savepoint: int) -> None:
         """Undo buffered writes after the mark; locks and read spans are kept (K2). A dead attempt stays dead (K7)."""
         self._check_not_wounded()
-        undo = self._undo if self._undo is not None else []
-        while len(undo) > savepoint:
-            key, value, existed = undo.pop()
-            if existed:
-                self.writes[key] = value
-            else:
-                del self.writes[key]
+        self.buffer.rollback_to(savepoint)
+
+    def release_savepoint(self, savepoint: int) -> None:
+        """End a savepoint and all later ones."""
+        self.buffer.release(savepoint)
 
     def lock_mark(self) -> LockMark:
         """Return a mark in the sequence of its locks."""
@@ -554,6 +506,15 @@ class Transaction(Reads, Upgrading):
             missing = [key for key in keys[first : first + GET_KEYS_MAX] if key not in held]
             if missing:
                 await self._lock_points(missing, Lock.EXCLUSIVE, None)
+
+    async def try_lock(self, keys: Sequence[bytes]) -> bool:
+        """Like `lock`, but return False instead of waiting for a running transaction."""
+        try:
+            with self.nowait_scope():
+                await self.lock(keys)
+        except LockTimeoutError:
+            return False
+        return True
 
     def unlocked_view(self, *, at_once: bool = False) -> UnlockedRead:
         """Return a view of current data that takes no locks."""
@@ -853,7 +814,7 @@ class Transaction(Reads, Upgrading):
             deadline_us = self._sender.deadline_us()
             descriptor = await route_end(self._sender, start, end, reverse, deadline_us)
             low, high = max(start, descriptor.start), min(end, descriptor.end)
-            overlay = self.buffered(low, high)
+            overlay = self.buffer.keys_between(low, high)
             page_limit = left + len(overlay) if left else 0
             token = self.token_for(descriptor)
             optimistic = mode == EXCLUSIVE and bool(program) and self._may_scan_optimistically()
@@ -924,7 +885,7 @@ class Transaction(Reads, Upgrading):
         return pages
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
-        return bool(self.writes and self.buffered(start, end))
+        return bool(self.writes and self.buffer.keys_between(start, end))
 
     def _may_scan_optimistically(self) -> bool:
         if self.is_retry or self.no_wound or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
@@ -958,22 +919,21 @@ class Transaction(Reads, Upgrading):
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         """Allow pushdown only without buffered writes in the span, because those must be overlaid on rows."""
-        return super().can_push_down(start, end, since) and not self.buffered(start, end)
-
-    def buffered(self, low: bytes, high: bytes) -> list[bytes]:
-        """The buffered keys in [low, high), ascending."""
-        writes = self.writes
-        return [key for key in self._ordered().between(low, high) if key in writes] if writes else []
+        return super().can_push_down(start, end, since) and not self.buffer.keys_between(start, end)
 
     def overlaid(
-        self, rows: list[KeyValue], covered: tuple[bytes, bytes], reverse: bool, program: bytes
+        self,
+        rows: list[KeyValue],
+        covered: tuple[bytes, bytes],
+        reverse: bool,
+        program: bytes,
+        savepoint: int | None = None,
     ) -> list[KeyValue]:
-        """Overlay the write buffer on a page."""
+        """Overlay the write buffer on a page, as it is now or as it was at a savepoint."""
         predicate = self._gateway.compile_program(program) if program else None
         assert not isinstance(predicate, ScanReducer)
         merged = dict(rows)
-        for key in self.buffered(*covered):
-            value = self.writes[key]
+        for key, value in self.buffer.values_at(savepoint, self.buffer.keys_between(*covered)).items():
             if value is None or (predicate is not None and not predicate(value)):
                 merged.pop(key, None)
             else:
@@ -1178,6 +1138,8 @@ class Transaction(Reads, Upgrading):
 class UnlockedRead(SnapshotReads):
     """A view of current data with a transaction's own writes overlaid. It takes no locks, so the data may change."""
 
+    savepoint: int | None = None
+
     def __init__(self, gateway: Gateway, txn: Transaction, at: Timestamp | None = None) -> None:
         super().__init__(gateway, at)
         self._txn = txn
@@ -1197,6 +1159,8 @@ class UnlockedRead(SnapshotReads):
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         writes = self._txn.writes
+        if self.savepoint is not None:
+            writes = self._txn.buffer.values_at(self.savepoint, keys)
         return [writes.get(k, v) for k, v in zip(keys, await super().get(keys), strict=True)]
 
     async def scan(
@@ -1209,7 +1173,7 @@ class UnlockedRead(SnapshotReads):
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        own = self._txn.buffered(start, end)
+        own = self._txn.buffer.keys_between(start, end)
         if not own:
             async for rows in super().scan(start, end, limit=limit, reverse=reverse, program=program):
                 yield rows
@@ -1218,12 +1182,12 @@ class UnlockedRead(SnapshotReads):
         left = limit or sys.maxsize
         async for rows in super().scan(start, end, reverse=reverse, program=program):
             low, high = (rows[-1][0], high) if reverse else (low, rows[-1][0] + b"\0")
-            rows = self._txn.overlaid(rows, (low, high), reverse, program)[:left]
+            rows = self._txn.overlaid(rows, (low, high), reverse, program, self.savepoint)[:left]
             left -= len(rows)
             if rows:
                 yield rows
             if not left:
                 return
             low, high = (start, low) if reverse else (high, end)
-        if rest := self._txn.overlaid([], (low, high), reverse, program)[:left]:
+        if rest := self._txn.overlaid([], (low, high), reverse, program, self.savepoint)[:left]:
             yield rest

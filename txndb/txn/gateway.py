@@ -17,6 +17,7 @@ from txndb.txn.finishing import Finisher
 from txndb.txn.optimistic_scan import OptimisticPage
 from txndb.txn.routing import Sender
 from txndb.txn.upgrades import LostUpgrades
+from txndb.txn.write_buffer import WriteBuffer
 
 
 class Attempt(Protocol):
@@ -26,6 +27,7 @@ class Attempt(Protocol):
     attempt: AttemptId
     spans: list[tuple[bytes, bytes | None, Token]]
     """Everything read or locked, each with the token it was locked under (K1)."""
+    buffer: WriteBuffer
     writes: dict[bytes, bytes | None]
     absent: list[bytes]
     """The keys that must have no stored value at the commit."""
@@ -60,9 +62,6 @@ class Attempt(Protocol):
 
     def seal(self) -> None:
         """Note that the 1PC or the decision is about to be sent. Raises `RetryError` if the attempt is dead."""
-
-    async def written(self) -> Sequence[bytes]:
-        """The keys of `writes`, ascending."""
 
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE."""

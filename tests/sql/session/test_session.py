@@ -499,7 +499,7 @@ def test_copy_does_not_overlook_as_of_system_time() -> None:
         _, session = await _with_table()
         return (await error_of(session, "COPY (SELECT * FROM t AS OF SYSTEM TIME '-1s') TO STDOUT")).code
 
-    assert run_async(run()) == "0A000"
+    assert run_async(run()) == "22023"  # The database did not exist a second ago.
 
 
 def test_ddl_of_others_fails_an_old_catalog_user() -> None:

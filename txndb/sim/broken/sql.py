@@ -17,6 +17,7 @@ from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
 from txndb.sql.executor.operators.lock_rows import LockRows
+from txndb.sql.executor.read_committed import LockAndRecheck, RestartStatementError, read_committed_view
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.session.api import Result
@@ -25,17 +26,17 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, Txn
 
-_run_in = Session._run_in
-_look = LockRows._look
+_dispatch = Session.dispatch
+_choose = LockRows._choose
 
 
 async def _run_in_any_attempt(
-    session: Session, block: Block | None, source: Source, params: Sequence[object]
+    session: Session, source: Source, params: Sequence[object], block: Block | None
 ) -> Result:
     """A block that lost goes on in a new attempt, although its client saw rows of the old one."""
     while True:
         try:
-            return await _run_in(session, block, source, params)
+            return await _dispatch(session, source, params, block)
         except RetryError:
             if block is None or block.txn is None or block is not session.transactions.current:
                 raise  # COMMIT has ended it, won or lost
@@ -44,6 +45,8 @@ async def _run_in_any_attempt(
             block.limit_waits(block.lock_wait_us)
             block.catalog = None
             block.own_ddl = False
+            for savepoint in block.savepoints:
+                savepoint.mark = block.txn.savepoint()
 
 
 async def _each_row_unlocked(
@@ -61,7 +64,7 @@ async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDes
 
 def _reading_all_unlocked(self: LockRows, x: ExecContext, txn: Txn, *rest: Any) -> Any:
     """K8: the subqueries and joined tables of a SKIP LOCKED statement are read without locks."""
-    return _look(self, x.with_view(txn.unlocked_view()), txn, *rest)
+    return _choose(self, x.with_view(txn.unlocked_view()), txn, *rest)
 
 
 async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
@@ -78,11 +81,29 @@ def _skipping_unlocked(self: BoundsCode, x: ExecContext, given: list[bytes], rev
     )
 
 
+_lock_and_recheck = LockAndRecheck.collect
+
+
+async def _restarting_alone(self: LockAndRecheck, x: ExecContext) -> list[Row]:
+    """K11: one part of a statement moves to a new snapshot, and the parts that have already run keep their results."""
+    while True:
+        try:
+            return await _lock_and_recheck(self, x)
+        except RestartStatementError:
+            view = read_committed_view(x.view)
+            if view is None:
+                raise
+            view.restart()
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
-    "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
+    "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
+    "K11": [Variant(LockAndRecheck, "collect", _restarting_alone)],
+    "D11": [Variant(Block, "must_lock_reads", lambda self, plan: False)],
+    "D11-parent": [Variant(Block, "is_uncommitted", lambda self, table, foreign_key: False)],
     "H2": [Variant(BucketMerge, "_horizon", lambda self: None)],
-    "K8": [Variant(LockRows, "_look", _reading_all_unlocked)],
+    "K8": [Variant(LockRows, "_choose", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],
     "D7": [Variant(backfill, "each_row", _each_row_unlocked)],

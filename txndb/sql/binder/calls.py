@@ -141,6 +141,7 @@ def _call(
     )
     st.calls = True
     st.may_write |= function.volatility == "v"
+    st.shares_snapshot |= function.volatility != "v"
     schema = st.catalog.by_id(function.schema_id)
     name = f"{schema.name if schema else ''}.{function.name}"
     call = Call(result, name, tuple(inputs), routine, None, function.strict, function.volatility, "session")

@@ -236,11 +236,13 @@ def _sequence_row(binder: BindsQueries, sequence: SequenceDesc) -> tuple[Logical
 
 def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> Scan:
     """Build the scan for a table name, including its partitions or inheritance children."""
+    st.scanned_tables.add(table.id)
     if not has_descendants(table, only=only):
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
     shared, members = {col.name: col for col in scan.columns[:-2]}, []
     for member in () if only else storage_tables_of(st.catalog, table):
+        st.scanned_tables.add(member.id)
         own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
         members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))

@@ -53,6 +53,7 @@ def bind_locking(
                 max(lock, _STRENGTHS[clause.strength]),
                 max(policy, clause.wait, key=_WAIT_POLICIES.index),
             )
+    queries.st.wait_policies.update(policy for _, policy in wanted.values())
     targets = tuple(_targets(plan, wanted))
     if keys := [column for target in targets for column in target.key]:
         plan = _with_keys(plan, keys)

@@ -161,6 +161,12 @@ class BindContext:
         """The CTEs that nothing has referenced so far, each with the CTEs that it may see."""
         self.relations: dict[int, None] = {}
         """The ids of the relations and functions that the statement references."""
+        self.scanned_tables: set[int] = set()
+        """The ids of the tables that the statement reads, including their partitions and children."""
+        self.shares_snapshot = False
+        """Whether it calls a user's function that is not volatile, and may read any table at its snapshot."""
+        self.wait_policies: set[str] = set()
+        """The wait policies of its locking clauses."""
         self.variables: Any = None
         """The variables of the enclosing routine, if there is one (`variables.Variables`)."""
         self.calls = False

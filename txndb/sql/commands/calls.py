@@ -13,7 +13,6 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import check_described_columns
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.session.transactions import ATTEMPTS_MAX
 
 
 async def run_routine(
@@ -24,28 +23,27 @@ async def run_routine(
         await session.runner.materialize(block)
         return await _run(session, node, source, params, block, may_commit=False)
     transactions, call_stack = session.transactions, cast(Routines, session.env.routines).call_stack
-    commits, notice_count = call_stack.commits, len(session.notices)
-    for attempt in range(1, ATTEMPTS_MAX + 1):
-        own = transactions.open_implicit()
-        own.must_be_newest = attempt > 1
+    commits = call_stack.commits
+
+    async def attempt(own: Block) -> Result:
+        transactions.current = own
+        transactions.retry_age = None  # The new transaction has taken it over.
         try:
             result = await _run(session, node, source, params, own, may_commit=True)
             await transactions.commit_implicit()
         except TxndbError as error:
-            found = await transactions.failed(error)
-            if isinstance(found, RetryError) and call_stack.commits != commits:
+            reported = await transactions.failed(error)
+            if isinstance(reported, RetryError) and call_stack.commits != commits:
                 # 40001 would claim that nothing happened, and clients would run the whole call again.
                 message = "a procedure lost a transaction after it had committed others"
-                raise sql_error("40000", message, detail=found.message) from None
-            if not isinstance(found, RetryError) or attempt == ATTEMPTS_MAX:
-                raise found from None
-            del session.notices[notice_count:]
-            await session.context.locks.release_statement_locks()
-        else:
-            return result
+                raise sql_error("40000", message, detail=reported.message) from None
+            raise reported from None
         finally:
             await transactions.drop_implicit()
-    raise AssertionError("unreachable")
+        return result
+
+    transactions.inherited_age = transactions.retry_age
+    return await transactions.retrying(attempt, read_only=session.context.reads_only)
 
 
 async def _run(

@@ -29,6 +29,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.plan.physical import ColumnarChoice, Plan, Root
 from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
 from txndb.sql.session.block import Block
+from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.runner import inner_source
@@ -70,7 +71,7 @@ def _options(node: ast.Explain) -> Options:
     return Options(_format_of(node), style, analyze, on["settings"], on["summary"], on["trace"])
 
 
-class _Explainer:
+class _Explainer(Destination[None]):
     """Describes, and with ANALYZE runs, the plan that the session has chosen for a statement."""
 
     tree: Node
@@ -82,8 +83,11 @@ class _Explainer:
         self._is_generic = session.context.info.planner_settings.plan_cache_mode == "force_generic_plan"
         self._began_us = self._now_us()
 
-    async def run(self, found: Executable, x: ExecContext) -> None:
-        chosen = await found.for_execution(x)
+    async def receive(self, execution: Execution) -> None:
+        await execution.run(partial(self._explain, execution.executable))
+
+    async def _explain(self, executable: Executable, x: ExecContext) -> None:
+        chosen = await executable.for_execution(x)
         self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
         if not self.executes:
             self.tree = await self._expected(chosen, x)
@@ -140,9 +144,9 @@ async def explain_statement(
         async with session.context.looking(block) as catalog:
             session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
     inner, values = await _explained(session, node, source, params, block)
-    inner.explainer = explainer = _Explainer(session, options)
+    explainer = _Explainer(session, options)
     settings = _changed_settings(session) if options.settings else None
-    work = partial(session.run_inner, inner, values, block)
+    work = partial(session.runner.run, inner, values, block, explainer)
     trace: list[str] = []
     if options.trace:
         trace = (await _traced(session, source.text, work)).lines()
@@ -177,7 +181,7 @@ def _changed_settings(session: Session) -> dict[str, str]:
     return {name: settings.show(name) for name in sorted(read) if read[name] != SETTINGS[name].default}
 
 
-async def _traced(session: Session, text: str, work: Callable[[], Awaitable[Result]]) -> StatementTrace:
+async def _traced(session: Session, text: str, work: Callable[[], Awaitable[None]]) -> StatementTrace:
     services = session.services
     number = int.from_bytes(services.random_bytes(7)) + 1
     before = TRACED.set(number)

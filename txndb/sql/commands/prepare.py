@@ -13,13 +13,16 @@ from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
+from txndb.sql.session.destinations import ToCursor
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.runner import inner_source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION
 from txndb.sql.session.statement_kinds import PLANNED
@@ -56,7 +59,11 @@ def _with_parameters(text: str, node: ast.Statement | None, types: tuple[SqlType
 async def execute(
     session: Session, node: ast.Execute, source: Source, params: Any, block: Block | None
 ) -> Result:
-    return await session.run_inner(*await bind_arguments(session, node, block), block)
+    prepared, values = await bind_arguments(session, node, block)
+    is_in_function = bool(routines_of(session.env).call_stack.places)
+    if is_in_function or (block is not None and not isinstance(prepared.node, PLANNED)):
+        return await session.run_inner(prepared, values, block)
+    return await session.dispatch(prepared, values, block)
 
 
 async def bind_arguments(
@@ -114,13 +121,7 @@ async def declare(
         raise sql_error("25P01", "DECLARE CURSOR can only be used in transaction blocks")
     if node.name in session.queries.cursors or node.name in session.queries.portals:
         raise sql_error("42P03", f'cursor "{node.name}" already exists')
-    used = block if block is not None else session.transactions.new_block(read_only=True)
-    try:
-        made = await session.runner.open_cursor(node, source, params, used)
-    except BaseException:
-        if block is None:
-            used.release()
-        raise
+    made = await session.runner.run(inner_source(node, source), params, block, ToCursor(node))
     made.persisted = block is None
     made.binary, made.text, made.made_us = node.binary, source.text, session.env.now_us()
     session.queries.cursors[node.name] = made
@@ -135,10 +136,7 @@ async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, bl
         if block is None or portal.columns is None or not isinstance(source.node, PLANNED):
             raise sql_error("55000", f'portal "{node.name}" cannot be run')
         if not portal.readable and not portal.done:
-            if isinstance(source.node, ast.Query):
-                await session.runner.open_portal(portal, block)
-            else:
-                portal.hold(await session.run_inner(source, portal.params, block))
+            await session.runner.open_portal(portal, block)
         session.queries.cursors[node.name] = session.queries.portals.pop(node.name).as_cursor(block)
     return await cursors.run_fetch(session.queries.cursors, node)
 

@@ -100,12 +100,7 @@ async def rollback_to(
 ) -> Result:
     """ROLLBACK TO SAVEPOINT."""
     found = _in_block(block, "ROLLBACK TO SAVEPOINT")
-    mark = found.rollback_to(node.name)
-    settings = session.context.settings
-    settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
-    session.transactions.settings_changed()
-    await session.queries.drop_after(len(found.savepoints) - 1)
-    await found.released()
+    mark = await session.transactions.rollback_to(found, node.name)
     if found.txn is not None and not (session.queries.any_unfinished and found.reads_committed):
         await found.txn.downgrade_locks(mark.locks)
     return Result("ROLLBACK")

@@ -6,7 +6,7 @@ catalog at once. Other sessions see it after COMMIT, once the leases on the old 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -34,6 +34,7 @@ from txndb.sql.ddl.lookup import place_of
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.parse import ast
+from txndb.sql.plan.physical import Plan
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import KV, Txn
@@ -53,6 +54,8 @@ class DdlContext:
     info: SessionInfo
     virtual: VirtualSchemas
     env: EvalContext
+    run_plan: Callable[[Plan, ExecContext], Awaitable[int]]
+    """Runs a DML statement that is part of the DDL, and returns the number of rows that it wrote."""
     changed: bool = False
     variables: Any = None
     """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""

@@ -20,7 +20,6 @@ from txndb.sql.ddl.definitions import define_query
 from txndb.sql.ddl.options import with_persistence, with_storage
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
-from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.types.core import TEXT, UNKNOWN, SqlType, element_of
@@ -166,9 +165,9 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     st = c.statement()
     st.required_privileges.fill_target_id = table.id
     plan = plan_statement(st, insert)
-    x = c.x.with_params([*c.x.params, *[None] * plan.outer_count])
+    x = c.x.with_params(c.x.params)
     x.catalog = c.catalog
-    count, _ = await Executable(c.catalog, plan).run(x)
+    count = await c.run_plan(plan, x)
     c.apply([table])
     return count
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from txndb.errors import LimitError
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
 from txndb.sql.executor.memory import Budget, MemoryAccount, StatementRowStore, Usage
@@ -36,19 +36,32 @@ class RowChanges(NamedTuple):
 NOTHING_DEFERRED = Deferred()
 
 
-class RowCounter(Protocol):
-    """The part of a session's transaction that counts written rows for the statistics."""
+class SessionTransaction(Protocol):
+    """The part of a session's transaction that the executor uses."""
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
+
+    def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
+        """Whether other transactions may change the referenced rows without knowing this foreign key (rule D11)."""
 
 
 class StatementState:
     """The state that a statement shares with its subqueries."""
 
-    __slots__ = ("block", "columnar", "columnar_us", "rows", "takes_arrow", "triggers", "usage", "watchers")
+    __slots__ = (
+        "block",
+        "columnar",
+        "columnar_us",
+        "restarts",
+        "rows",
+        "takes_arrow",
+        "triggers",
+        "usage",
+        "watchers",
+    )
 
-    block: RowCounter
+    block: SessionTransaction
     """The session's transaction, in which called functions run their statements."""
     columnar: list[int] | str
     """The nodes whose columnar copies have answered, or why none did. Only a plan that may use them sets this."""
@@ -62,6 +75,8 @@ class StatementState:
         """The `StatementSnapshot` of each running statement that must not see this one's writes."""
         self.rows = 0
         """The number of rows processed since the statement last yielded to the event loop."""
+        self.restarts = 0
+        """How often the statement has started again (rule K11)."""
         self.takes_arrow = False
         """Whether the whole result may be one batch that is an `ArrowRows`."""
         self.usage: Usage | None = None
@@ -123,6 +138,15 @@ class ExecContext:
         self.changed = self.work.usage = None
         self.held = self.work.rows = 0
         return self
+
+    def restart(self) -> None:
+        """Forget the rows, pending checks and trigger events of a statement that starts again."""
+        self.release_shared()
+        self.working.clear()
+        self.changed = None
+        self.held = 0
+        self.work.triggers = None
+        self.work.restarts += 1
 
     def clear(self) -> None:
         """Drop the references to the last statement's transaction, parameters and rows."""

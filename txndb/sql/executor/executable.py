@@ -6,7 +6,7 @@ query's rows in batches, for portals with a row limit.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
 from math import dist
@@ -79,6 +79,7 @@ class Executable:
         self.outer_count = plan.outer_count
         self.locks = plan.locks
         self.read_only = plan.kind == "SELECT" and not plan.locks and not plan.may_write
+        self.may_write = plan.kind != "SELECT" or plan.may_write or bool(plan.changes)
         self.calls = plan.calls
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may return too many rows to hold in memory."""
@@ -179,20 +180,15 @@ class Executable:
             rows = await self.enter(x, partial(Limit(operator, lambda *_: (count, 0)).collect, x))
         return len(rows), rows
 
-    async def _run(self, x: ExecContext) -> tuple[int, Rows]:
+    def _run(self, x: ExecContext) -> Awaitable[tuple[int, Rows]]:
         operator = self.operator
-        if isinstance(operator, Operator):
-            rows = await operator.collect(x)
-            return len(rows), rows
-        return await operator.run(x)
+        return _counted(operator, x) if isinstance(operator, Operator) else operator.run(x)
 
     def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
         """A query's rows in batches. With `to_the_end` the caller takes all of them, so rows that are made one at a
         time for their side effects are put into batches again."""
-        if not isinstance(self.operator, Operator):
-            raise InternalError("only a query can be streamed")
-        if self.changes or self.plan.may_write:
-            return self._whole(x)
+        if self.may_write:
+            raise InternalError("a statement that may write cannot be streamed")
         return self._batches(x, to_the_end) if self._variants is None else self._chosen_batches(x, to_the_end)
 
     async def _chosen_batches(self, x: ExecContext, to_the_end: bool) -> AsyncIterator[Rows]:
@@ -219,10 +215,6 @@ class Executable:
             if batch is None:
                 return
             yield batch
-
-    async def _whole(self, x: ExecContext) -> AsyncIterator[list[Row]]:
-        _, rows = await self.run(x)
-        yield rows
 
 
 class PlanVariants:
@@ -254,6 +246,11 @@ class PlanVariants:
         if not choices.plans_each_time:
             plans[signature] = made
         return made
+
+
+async def _counted(operator: Operator, x: ExecContext) -> tuple[int, Rows]:
+    rows = await operator.collect(x)
+    return len(rows), rows
 
 
 async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:

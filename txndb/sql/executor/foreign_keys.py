@@ -10,6 +10,8 @@ Invariants:
 1. Values are compared as keys: both sides are encoded as the parent's index encodes them.
 2. An action writes through `RowWriter`, so its writes get their own checks and actions.
 3. A transaction that has switched the foreign key off still locks the ties, because the reads of others rely on that.
+4. Until a foreign key is committed, its checks lock the parent's key itself. Other transactions do not know the
+   constraint yet, and so may remove the key without locking its tie (rule D11).
 """
 
 from __future__ import annotations
@@ -536,7 +538,10 @@ async def check_children(
             references[at].place_of(key, row, catalog or x.catalog, of_child=True)
             for key, (_, at, row) in wanted.items()
         ]
-    found = await (txn.get(places, Lock.SHARED) if catalog else _read_parents(keys, places, txn))
+    locks_keys = catalog is not None
+    for reference in references:
+        locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
+    found = await (txn.get(places, Lock.SHARED) if locks_keys else _read_parents(keys, places, txn))
     missing = [place for place, value in zip(wanted.values(), found, strict=True) if value is None]
     if missing:
         _, number, row = min(missing, key=lambda place: place[:2])

@@ -21,7 +21,9 @@ class CteWriteBuffer:
         self._txn = txn
         self.unlocked_view, self.claim, self.lock = txn.unlocked_view, txn.claim, txn.lock
         self.no_wound, self.nowait_scope = txn.no_wound, txn.nowait_scope
-        self._log: list[tuple[bytes, bytes | None]] = []
+        self.try_lock = txn.try_lock
+        self.lock_mark = txn.lock_mark
+        self.downgrade_locks = txn.downgrade_locks
         self._written: dict[bytes, bytes | None] = {}
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
@@ -31,19 +33,10 @@ class CteWriteBuffer:
         return [written.get(key, value) for key, value in zip(keys, values, strict=True)]
 
     def put(self, key: bytes, value: bytes) -> None:
-        self._log.append((key, value))
         self._written[key] = value
 
     def delete(self, key: bytes) -> None:
-        self._log.append((key, None))
         self._written[key] = None
-
-    def savepoint(self) -> int:
-        return len(self._log)
-
-    def rollback_to(self, savepoint: int) -> None:
-        del self._log[savepoint:]
-        self._written = dict(self._log)
 
     def write(self) -> None:
         """Pass the buffered writes to the transaction."""
@@ -64,9 +57,11 @@ async def run_with_ctes(
     assert txn is not None  # DML always has a transaction
     waiting = CteWriteBuffer(txn)
     x.txn = waiting  # type: ignore[assignment]
-    for number, cte in changes:
-        _, x.working[number] = await cte.run(x)
-    made = await run(x)
+    try:
+        for number, cte in changes:
+            _, x.working[number] = await cte.run(x)
+        outcome = await run(x)
+    finally:
+        x.txn = txn
     waiting.write()
-    x.txn = txn
-    return made
+    return outcome

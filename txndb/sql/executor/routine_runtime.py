@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.context import EvalContext, RoutineCalls
@@ -38,8 +39,6 @@ class ActiveCalls(Protocol):
     places: list[Callable[[], str]]
 
     def convert(self, value: Any, source: SqlType, target: DeclaredType) -> Any: ...
-    def forget_subqueries(self) -> None: ...
-    def savepoint(self) -> AbstractContextManager[Callable[[], None]]: ...
     def settings(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]: ...
     def maintaining(self, catalog: Catalog, owner_id: int) -> AbstractContextManager[None]: ...
 
@@ -69,9 +68,12 @@ def routines_of(env: EvalContext) -> RoutineRuntime:
 @contextmanager
 def statement_snapshot(x: ExecContext) -> Iterator[StatementSnapshot]:
     """Provide a view that keeps showing what the statement's view shows now, whatever is written meanwhile."""
-    snapshot, watchers = StatementSnapshot(x.view, x.work), routines_of(x.env).watchers
+    read_committed = read_committed_view(x.view)
+    snapshot = StatementSnapshot(x.view, x.work, restores_rows=read_committed is None)
+    watchers = routines_of(x.env).watchers
     watchers.append(snapshot)
     try:
-        yield snapshot
+        with nullcontext() if read_committed is None else read_committed.hiding_writes():
+            yield snapshot
     finally:
         watchers.remove(snapshot)

@@ -2,7 +2,8 @@
 
 A transaction reads its own writes, but a statement must not find the rows that it has just written (the Halloween
 problem). Most statements read everything before they write. For the others, every writer reports its rows to the
-running statements (`StatementSnapshot.note`), which then read the old versions.
+running statements (`StatementSnapshot.note`), which then read the old versions. At READ COMMITTED those may be newer
+than the statement's snapshot, so there the view below hides the writes itself.
 
 Invariants:
 1. `_before` has the first value of each key that was written since the statement began, so it stays right when a
@@ -30,8 +31,9 @@ from txndb.versions import Since
 class StatementSnapshot:
     """A `ReadView` that hides the writes to another view since its creation."""
 
-    def __init__(self, view: ReadView, owner: object) -> None:
+    def __init__(self, view: ReadView, owner: object, *, restores_rows: bool) -> None:
         self.below = view
+        self._restores_rows = restores_rows
         self._owner = owner
         self._noted: dict[tuple[bytes, ...], list[tuple[TableCodec, Sequence[Any], Sequence[Any], bool]]] = {}
         """The reported writes that are not encoded yet, by the index prefixes of their table."""
@@ -79,8 +81,9 @@ class StatementSnapshot:
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         """Read keys, which must all belong to one table."""
         values = await self.below.get(keys, lock)
-        if keys:
-            self._catch_up(keys[0])
+        if not (keys and self._restores_rows):
+            return values
+        self._catch_up(keys[0])
         return [self._before.get(key, value) for key, value in zip(keys, values, strict=True)]
 
     async def scan(
@@ -104,7 +107,7 @@ class StatementSnapshot:
                 low, high = (found[-1][0], end) if reverse else (start, found[-1][0] + b"\0")
             start, end = (start, low) if reverse else (high, end)
             self._catch_up(table)
-            if changed := self._order.between(low, high):
+            if self._restores_rows and (changed := self._order.between(low, high)):
                 found = sorted(self._restored(found, changed, program), reverse=reverse)[:left]
             left -= len(found)
             if found:

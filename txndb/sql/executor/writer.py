@@ -9,6 +9,8 @@ Invariants:
    not tell: 1.0 = 1.000 and 0 = -0, and each is read back as it was written.
 4. Where something follows from a change – a foreign key, a deferrable constraint – the context is told of it
    (`ExecContext.changed`); what follows is done at the end of the statement (`constraint_queue`).
+5. A unique key is locked by the statement that frees it, so that another transaction which wants the key waits for
+   the outcome. Other index entries are locked at the commit.
 """
 
 from __future__ import annotations
@@ -315,9 +317,12 @@ class RowWriter:
     async def delete(self, rows: Rows, x: ExecContext) -> None:
         """Rows with their index entries."""
         txn = txn_of(x)
-        async for piece in in_turns(len(rows)):
-            await txn.lock([tie_of(self.codec.key_of(rows[i])) for i in piece])
         rows = await read_index_values(self.codec, txn, rows)
+        async for piece in in_turns(len(rows)):
+            keys = [tie_of(self.codec.key_of(rows[i])) for i in piece]
+            for index in self.unique:
+                keys += [index.unique_key(rows[i]) for i in piece if index.is_alone(rows[i])]
+            await txn.lock(keys)
         async for piece in in_turns(len(rows), _at_once(self.codec)):
             for i in piece:
                 delete_row(self.codec, txn, rows[i])
@@ -493,7 +498,9 @@ async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved:
                     wanted = key if index.is_alone(after) else None
                     steps.append((had, wanted, i, index))
     # As in PostgreSQL, a change of any key that a foreign key could refer to conflicts with FOR KEY SHARE.
-    await txn.lock([tie_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0])
+    ties = [tie_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0]
+    freed = [had for had, _, i, index in steps if not index.primary and index.is_alone(old[i])]
+    await txn.lock(ties + freed)
     keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
     if not keys:
         return

@@ -31,7 +31,7 @@ from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.plan.expr import Call, Col, Const, Expr, columns_of
-from txndb.sql.plan.logical import Apply, ClaimRows, Logical, Scan, project, transform_up, walk_plan
+from txndb.sql.plan.logical import Apply, Logical, Scan, project, transform_up, walk_plan
 from txndb.sql.plan.physical import (
     ConflictClause,
     ConstantRows,
@@ -89,12 +89,6 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         raise sql_error("42P18", f"could not determine data type of parameter ${number}")
     types = tuple(t if t is not None else TEXT for t in st.param_types)
     roots = (plan.root, *(change for _, change in plan.changes))
-    targets = [
-        one
-        for root in roots
-        if not isinstance(root, Physical)
-        for one in (root.inheritance.children if root.inheritance else (root.table.id,))
-    ]
     if isinstance(plan.root, InsertPlan) and has_side_effects(plan.root.returning or ()):
         st.calls = st.may_write = True  # RETURNING currval() must run between two rows' defaults
     plan = msgspec.structs.replace(
@@ -103,11 +97,15 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         changes_read=read,
         change_names={change.number: change.table.name for change in st.changes},
         from_items=tuple(st.from_items),
-        calls=st.calls or len(set(targets)) < len(targets),  # two changes may hit the same row
+        calls=st.calls or (bool(changes) and _must_see_writes(roots)),
         may_write=st.may_write,
         has_effects=st.has_effects,
         needs_own_transaction=st.needs_own_transaction,
         relations=tuple(st.relations),
+        scanned_tables=None if st.shares_snapshot else frozenset(st.scanned_tables),
+        rechecks_rows=bool(st.wait_policies)
+        or any(isinstance(root, UpdatePlan | DeletePlan) for root in roots),
+        skips_locked="SKIP LOCKED" in st.wait_policies,
         param_types=types,
         outer_count=st.outer_count,
         wants_constants=any(map(_wants_constants, roots)),
@@ -116,6 +114,20 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         return plan
     choices = PlanChoices(lambda other: msgspec.structs.replace(plan, **choose(other)), context)
     return msgspec.structs.replace(plan, choices=choices)
+
+
+def _must_see_writes(roots: tuple[Root, ...]) -> bool:
+    """Whether a statement with data-modifying CTEs must write row by row: two of its parts may hit the same row, or
+    ON CONFLICT searches the index of an exclusion constraint."""
+    table_ids: list[int] = []
+    for root in roots:
+        if isinstance(root, Physical):
+            continue
+        has_exclusions = any(index.operators for index in root.table.indexes)
+        if has_exclusions and isinstance(root, InsertPlan) and root.conflict is not None:
+            return True
+        table_ids += root.inheritance.children if root.inheritance else (root.table.id,)
+    return len(set(table_ids)) < len(table_ids)
 
 
 def _choose(
@@ -199,9 +211,7 @@ def _bind_query(st: BindContext, node: ast.Query) -> Rewritten:
     if len(columns) > TARGETS_MAX:
         raise too_many_targets()
     logical = rewrite(logical, st.info.planner_settings.disabled_rules)
-    locks = any(
-        isinstance(one, ClaimRows) or (isinstance(one, Scan) and one.lock) for one in walk_plan(logical)
-    )
+    locks = bool(st.wait_policies)
     as_of = node.body.as_of if isinstance(node.body, ast.Select) else None
     output = output_columns(st, names, columns)
     return Rewritten(

@@ -551,6 +551,12 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     has_effects: bool = False
     needs_own_transaction: bool = False
     relations: tuple[int, ...] = ()
+    scanned_tables: frozenset[int] | None = frozenset()
+    """The ids of the tables that are read at the statement's snapshot, or None if a function may read any."""
+    rechecks_rows: bool = False
+    """Whether it locks rows that it has read, and so may have to restart at READ COMMITTED (rule K11)."""
+    skips_locked: bool = False
+    """Whether it has SKIP LOCKED, with which it may restart at any isolation level."""
     procedure: object = None
     """The procedure of a CALL (`calls.RoutineCall`). The root computes its arguments."""
     changes_read: int = 0

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from txndb.errors import (
@@ -36,12 +37,14 @@ from txndb.sql.parse import ast
 from txndb.sql.routines.compiled import PlannedStatement, converter
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
+from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION, ROLE
 from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
+from txndb.sql.session.transactions import UNNAMED
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
 from txndb.sql.types.nested.records import type_of_record
 from txndb.txn.api import ReadView
@@ -135,11 +138,6 @@ class CallStack:
                 return cast(T, found[0])
             wait(block.renew())
 
-    def forget_subqueries(self) -> None:
-        """Drop the cached subquery results of the innermost statement, which is about to read again."""
-        if self.running:
-            self.running[-1].subqueries.clear()
-
     def convert(self, value: Any, source: SqlType, target: DeclaredType) -> Any:
         """Convert a value as an assignment to the target type does."""
         wanted = target.type
@@ -181,12 +179,11 @@ class CallStack:
 
     def run(self, found: Executable, values: Sequence[Any], wanted: int = 0) -> tuple[int, list[Any]]:
         """Run a planned statement. A query may stop after the first `wanted` rows."""
-        if found.locks:
-            self.block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
         self.step(STEPS_OF_SQL)
-        x = self.context.exec_context(self.block, self.catalog(), found.parameters(values))
+        x = self.context.exec_context(self.block, self.catalog(), ())
         x.view = self.view or x.view
-        return wait(found.first(x, wanted) if wanted else found.run(x))
+        execution = Execution(self.session.transactions, self.block, found, x, values)
+        return wait(execution.run(partial(found.first, count=wanted) if wanted else found.run))
 
     def utility(self, source: Source, values: Sequence[Any]) -> Result:
         """Run a utility statement."""
@@ -267,8 +264,8 @@ class CallStack:
         transaction or a cancel is never caught, nor is any error once a lock is known to be lost (rule K7). A loss that
         is not yet known fails the commit, as after any read."""
         block = self.block
-        with self.savepoint() as undo:
-            locks = block.savepoints[-1].locks
+        transactions = self.session.transactions
+        with transactions.subtransaction(block):
             try:
                 return work()
             except _CATCHABLE as error:
@@ -276,36 +273,15 @@ class CallStack:
                     raise
                 self.block.check_lease()
                 self.context.identity.withhold(error)
-                undo()
+                mark = wait(transactions.rollback_to(block, UNNAMED))
+                self.share_catalog()
                 if (
                     block.reads_committed
                     and block.txn is not None
                     and not self.session.queries.any_unfinished
                 ):
-                    wait(block.txn.downgrade_locks(locks))
+                    wait(block.txn.downgrade_locks(mark.locks))
                 return error
-
-    @contextmanager
-    def savepoint(self) -> Iterator[Callable[[], None]]:
-        """Open an unnamed savepoint, and yield a function that rolls back to it."""
-        block, settings, queries = self.block, self.context.settings, self.session.queries
-        depth = len(block.savepoints)
-
-        def undo() -> None:
-            mark = block.rollback_to("")
-            if (settings.values, settings.replaced) != (mark.settings, mark.local_settings):
-                settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
-                self.session.transactions.settings_changed()
-            wait(queries.drop_after(depth))
-            wait(block.released())
-            self.share_catalog()
-
-        block.savepoint("", settings.values, settings.replaced)
-        try:
-            yield undo
-        finally:
-            del block.savepoints[depth:]
-            queries.keep_released(depth)
 
     def next_transaction(self, *, commit: bool) -> None:
         """Run COMMIT or ROLLBACK in a procedure. The cursors of its loops stay open."""

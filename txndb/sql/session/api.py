@@ -95,9 +95,6 @@ class RowStream(Protocol):
     async def close(self) -> None:
         """Stop reading and release the stream."""
 
-    def own_block(self) -> None:
-        """Take ownership of the snapshot, so that it ends with the stream."""
-
 
 class Result(msgspec.Struct):
     """The outcome of one statement, with values in their internal representation."""

@@ -23,13 +23,15 @@ from txndb.ids import Timestamp
 from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.buckets import new_bucket_starts
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey, older_spelling
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
+from txndb.sql.plan.physical import Plan
+from txndb.sql.session import migrations
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
@@ -194,6 +196,19 @@ class Block:
         """Return the view for a new statement."""
         return StatementView(self.txn) if self.reads_committed and self.txn is not None else self.view
 
+    def must_lock_reads(self, plan: Plan) -> bool:
+        """Whether a statement reads a table whose definition this transaction has changed (rule D11)."""
+        assert self.base is not None and self.catalog is not None
+        altered = migrations.altered_tables(self.base, self.catalog)
+        return bool(altered if plan.scanned_tables is None else altered & plan.scanned_tables)
+
+    def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
+        """Whether other transactions may change the referenced rows without knowing this foreign key (rule D11)."""
+        if not self.own_ddl:
+            return False
+        assert self.base is not None and self.catalog is not None
+        return migrations.is_uncommitted(self.base, self.catalog, table, foreign_key)
+
     def set_isolation(self, level: str) -> None:
         """Set the isolation level. Raise 25001 where PostgreSQL refuses the change."""
         if level == self.isolation:
@@ -245,7 +260,8 @@ class Block:
 
     def add_table_event(self, table_id: int, event: Event) -> None:
         cache = self.services.statistics.cache
-        cache.add_uncommitted(self.table_events, table_id, event, may_merge=not self.savepoints)
+        may_merge = not self.savepoints or self.savepoints[-1].table_events < len(self.table_events)
+        cache.add_uncommitted(self.table_events, table_id, event, may_merge=may_merge)
 
     def _commit_statistics(self) -> None:
         cache = self.services.statistics.cache
@@ -459,6 +475,12 @@ class Block:
         if self.own_ddl:
             await self._split_buckets()
 
+    async def end_snapshot(self) -> None:
+        """End the snapshot of a single query that has succeeded. It has nothing to commit."""
+        self.release()
+        self.apply_notifies()
+        await self.released()
+
     async def _split_buckets(self) -> None:
         """Give the buckets of new indexes their ranges. A split before the commit could restart this transaction, and
         would outlast a rollback. The leader of range 1 makes up for splits that fail here."""
@@ -518,7 +540,13 @@ class Block:
         """Run RELEASE SAVEPOINT. READ ONLY set after the savepoint ends with it."""
         at = self._find(name)
         self.writes_refused = self.savepoints[at].writes_refused
-        del self.savepoints[at:]
+        self.end_savepoints(at)
+
+    def end_savepoints(self, depth: int) -> None:
+        """End all but the first `depth` savepoints, and keep what was done since."""
+        if self.txn is not None:
+            self.txn.release_savepoint(self.savepoints[depth].mark)
+        del self.savepoints[depth:]
 
     def rollback_to(self, name: str) -> SavepointMark:
         """Run ROLLBACK TO SAVEPOINT. Return the mark, which holds the settings to restore."""

@@ -138,8 +138,6 @@ class SessionContext:
         self.info.running = block
         if env.routines is not None and routines_of(env).call_stack.places:
             return self._of_function(block, catalog, params)
-        if self.locks.taken_by_statement:
-            self.locks.taken_by_statement.clear()
         tracking, lease = self._tracking, block.lease
         if (
             self.functions.catalog is not tracking

@@ -1,24 +1,31 @@
-"""Execution of queries and DML, in the session's transaction or in one of their own.
+"""Plans queries and DML, and chooses the transaction in which they run.
 
-An autocommit query reads at a snapshot and locks nothing. A query AS OF SYSTEM TIME has a historical snapshot, and is
-bound against the catalog as of that time (rule S2).
+| statement | transaction |
+|---|---|
+| in a block, or in an implicit transaction | that one |
+| a query that neither locks nor may write | a snapshot of its own, which takes no locks |
+| any other | a read-write transaction of its own, which commits before the client gets a row |
+| a query AS OF SYSTEM TIME | a historical snapshot of its own, with the catalog as of that time (rule S2) |
+
+The caller chooses only where the rows go (`execution.Destination`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Any
+from typing import TypeVar
 
-from txndb.errors import FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.ids import Timestamp, make_timestamp
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
-from txndb.sql.session.api import Result, column_infos, command_tag
+from txndb.sql.session.api import column_infos
 from txndb.sql.session.block import Block, reading
-from txndb.sql.session.guard import Guard
+from txndb.sql.session.destinations import ToPortal
+from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.asof import (
     allows_later_timestamp,
     as_of_timestamp,
@@ -27,121 +34,95 @@ from txndb.sql.session.planning.asof import (
 )
 from txndb.sql.session.planning.planner import Planner, check_described_columns, columns_of
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
-from txndb.sql.session.streaming import StreamingResult
-from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
-from txndb.sql.types.context import USUAL_STYLES
+from txndb.sql.session.transactions import Transactions
+
+T = TypeVar("T")
+
+
+class _NeedsWriteTransactionError(Exception):
+    """A query that was begun at a snapshot has turned out to lock or write. It has not run yet."""
 
 
 class QueryRunner:
     """Runs the queries and DML of one session."""
 
-    def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
-        self.streams_results = False
-        """Whether the caller accepts streamed results (`Result.rest`)."""
-        self.takes_arrow = False
-        """Whether it also accepts `ArrowRows` as the rows of a result."""
-        self._guard = guard
+    def __init__(self, planner: Planner, transactions: Transactions) -> None:
         self._planner = planner
         self._transactions = transactions
         self._context = transactions.context
         self._queries = transactions.queries
 
-    async def read(self, source: Source, params: Sequence[object]) -> Result:
-        """Run an autocommit query at a snapshot."""
-        notice_count = len(self._context.notices)
-        for attempt in range(ATTEMPTS_MAX):
-            block = self._transactions.new_block(read_only=True)
-            block.must_be_newest = attempt > 0
-            rest = None
-            try:
-                result = await self.run(block, source, params, self.streams_results)
-                rest = result.rest
-                if rest is None:
-                    block.apply_notifies()
-                return result
-            except TxndbError as error:
-                found = await block.error_to_report(error)
-                if attempt == ATTEMPTS_MAX - 1 or not isinstance(found, RetryError):
-                    raise found from None
-                del self._context.notices[notice_count:]
-                if self._context.locks.taken_by_statement:
-                    await self._context.locks.release_statement_locks()
-            finally:
-                if rest is None:
-                    block.release()
-                    if block.releasing is not None:
-                        await block.released()
-                else:
-                    rest.own_block()
-        raise AssertionError("unreachable")
+    def run(
+        self, source: Source, params: Sequence[object], block: Block | None, destination: Destination[T]
+    ) -> Awaitable[T]:
+        """Run a statement in `block`, or in a transaction of its own, and return what the destination makes of it."""
+        if block is not None:
+            return self._run_in(source, params, destination, block)
+        return self._run_alone(source, params, destination)
 
-    async def run(
-        self, block: Block, source: Source, params: Sequence[object], in_pieces: bool = False
-    ) -> Result:
-        """Run a statement in `block`. With `in_pieces`, a query that may return many rows can stream them."""
+    async def _run_alone(self, source: Source, params: Sequence[object], destination: Destination[T]) -> T:
+        work = partial(self._run_in, source, params, destination, is_own=True)
+        read_only: bool | None = self._context.services.plans.get(source.text)
+        if read_only is None:
+            node = self._planner.node(source)
+            read_only = isinstance(node, ast.Query) and not node.locking
+        if read_only or self._context.reads_only:
+            try:
+                return await self._transactions.autocommit(work, read_only=True)
+            except _NeedsWriteTransactionError:
+                pass
+        return await self._transactions.autocommit(work)
+
+    async def _run_in(
+        self,
+        source: Source,
+        params: Sequence[object],
+        destination: Destination[T],
+        block: Block,
+        *,
+        is_own: bool = False,
+        historical: tuple[Catalog, Executable] | None = None,
+    ) -> T:
+        """Run a statement in `block`. `is_own` means that the block exists for this statement alone. `historical` has
+        the catalog and the plan if it is the snapshot of AS OF SYSTEM TIME."""
+        context = self._context
         try:
             if block.catalog is None:
                 await block.current_catalog()
-            catalog, found = self._planner.cached_plan(source, block) or await self._planner.planned(
-                source, block
+            catalog, executable = (
+                historical
+                or self._planner.cached_plan(source, block)
+                or await self._planner.planned(source, block)
             )
         except SqlError:
             as_of = self._as_of_expression(source)
             if as_of is None or block.explicit:
                 raise
             # The objects that it names may have been dropped since (S2).
-            return await self._as_of(as_of, source, params, [*params, *(v.value for v in source.literals)])
-        if found.plan.as_of is not None:
-            if block.explicit:
-                raise FeatureNotSupportedError(
-                    "AS OF SYSTEM TIME on a statement inside a transaction block",
-                    hint="Begin the block with BEGIN AS OF SYSTEM TIME.",
-                    position=found.plan.as_of.pos,
-                )
-            return await self._as_of(
-                found.plan.as_of,
-                source,
-                params,
-                source.values(found, params, self._context.env),
-                found.plan.relations,
-            )
-        if not found.read_only and block.read_only:
-            alone = block is not self._transactions.current
-            if alone and found.kind == "SELECT" and not self._context.reads_only:
-                # FOR UPDATE was not visible in the text's cached kind
-                return await self._transactions.autocommit(lambda own: self.run(own, source, params))
-            # A volatile function fails only if it does write.
-            if found.locks and (source.explainer is None or source.explainer.executes):
-                block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
-        columns, source.plan = check_described_columns(found, source), found.plan
-        if not found.read_only and (self._queries.cursors or self._queries.portals):
+            return await self._run_as_of(as_of, source, params, destination, None)
+        if historical is None:
+            if (as_of := executable.plan.as_of) is not None:
+                if block.explicit:
+                    raise _as_of_in_block(as_of)
+                return await self._run_as_of(as_of, source, params, destination, executable)
+            if not executable.read_only and is_own and block.txn is None and not context.reads_only:
+                raise _NeedsWriteTransactionError
+        columns = check_described_columns(executable, source)
+        source.plan = executable.plan
+        if not executable.read_only and (self._queries.cursors or self._queries.portals):
             await self.materialize(block)
-        # A streamed result outlives this call, and so needs a context of its own.
-        x = self._context.exec_context(block, catalog, (), reuse=found.is_by_key and not found.may_be_long)
-        x.params = found.parameters(source.values(found, params, self._context.env))
-        if source.explainer is not None:
-            await source.explainer.run(found, x)
-            block.check_lease()
-            return Result("EXPLAIN")
-        if in_pieces and found.may_be_long:
-            x.work.takes_arrow = self.takes_arrow and self._sends_exact_text()
-            answer = StreamingResult(block, found.stream(x, to_the_end=True), self._guard, self._transactions)
-            rest = answer if await answer.gather() else None
-            rows = answer.first
-            count = len(rows)
-        else:
-            rest = None
-            count, rows = await found.run(x)
+        # A statement whose rows are read after this call needs a context of its own.
+        reuse = executable.is_by_key and not executable.may_be_long and not destination.reads_on_demand
+        x = context.exec_context(block, catalog, (), reuse=reuse)
+        values = source.values(executable, params, context.env)
+        execution = Execution(self._transactions, block, executable, x, values, executes=destination.executes)
+        execution.columns = columns
+        execution.owns_block = is_own
+        outcome = await destination.receive(execution)
         block.check_lease()
-        return Result(command_tag(found.kind, count), columns, rows, rest=rest)
-
-    def _sends_exact_text(self) -> bool:
-        """Whether the text of values is in the usual style, so that it means to the client what Arrow would."""
-        context = self._context
-        return context.env.styles == USUAL_STYLES and context.parameters["client_encoding"] == "UTF8"
+        return outcome
 
     # --- historical queries
 
@@ -150,17 +131,24 @@ class QueryRunner:
         node = self._planner.node(source)
         return node.body.as_of if isinstance(node, ast.Query) and isinstance(node.body, ast.Select) else None
 
-    async def _as_of(
+    async def _run_as_of(
         self,
         as_of: ast.Expr,
         source: Source,
         params: Sequence[object],
-        values: Sequence[Any],
-        tables: Sequence[int] = (),
-    ) -> Result:
-        """Run a query AS OF SYSTEM TIME."""
+        destination: Destination[T],
+        current: Executable | None,
+    ) -> T:
+        """Run a query AS OF SYSTEM TIME. `current` is its plan in today's catalog, if it has one."""
         services = self._context.services
-        at = await query_timestamp(services, self._context.env, as_of, values, tables)
+        env = self._context.env
+        if current is None:
+            values = [*params, *(literal.value for literal in source.literals)]
+            at = await query_timestamp(services, env, as_of, values, ())
+        else:
+            at = await query_timestamp(
+                services, env, as_of, source.values(current, params, env), current.plan.relations
+            )
         try:
             block, catalog, past = await self._planned_at(at, source)
         except SqlError:
@@ -168,14 +156,8 @@ class QueryRunner:
                 raise
             # The objects that it names are newer than the data of the local replicas.
             block, catalog, past = await self._planned_at(make_timestamp(trusted_now_us(services)), source)
-        columns = check_described_columns(past, source)
-        x = self._context.exec_context(block, catalog, ())
-        x.params = past.parameters(source.values(past, params, self._context.env))
-        if source.explainer is not None:
-            await source.explainer.run(past, x)
-            return Result("EXPLAIN")
-        count, rows = await past.run(x)
-        return Result(command_tag(past.kind, count), columns, rows)
+        work = partial(self._run_in, source, params, destination, is_own=True, historical=(catalog, past))
+        return await self._transactions.run_once(block, work)
 
     async def _described_as_of(self, source: Source, error: SqlError) -> Executable:
         """Plan a historical query that names objects dropped since. For any other query, raise `error`."""
@@ -209,46 +191,11 @@ class QueryRunner:
             if itself and found.plan.as_of is None:
                 self._planner.keep(source, found)  # the plan is the same for the inferred types
 
-    async def open_portal(self, portal: Portal, block: Block) -> None:
-        """Begin a portal's query, to be read as far as the client asks."""
-        source = portal.prepared.source
-        portal.block = block
-        catalog, found = await self._planner.planned(source, block)
-        if found.locks and block is self._transactions.current:
-            block.write_txn("SELECT FOR UPDATE")
-        if found.plan.as_of is not None or found.plan.may_write:
-            portal.done = True  # otherwise `materialize` would start it
-            portal.hold(await self.run(block, source, portal.params))
-        else:
-            self._begin(portal, block, catalog, found)
-
-    def _begin(self, portal: Portal, block: Block, catalog: Catalog, found: Executable) -> None:
-        columns = check_described_columns(found, portal.prepared.source)
-        x = self._context.exec_context(block, catalog, found.parameters(portal.params))
-        portal.begin(block, columns, found.stream(x), has_effects=found.plan.has_effects)
-
-    async def open_cursor(
-        self, node: ast.DeclareCursor, source: Source, params: Sequence[object], block: Block
-    ) -> Cursor:
-        """Open the cursor of a DECLARE, positioned before the first row."""
-        inner = inner_source(node, source)
-        catalog, found = await self._planner.planned(inner, block)
-        if found.plan.as_of is not None:
-            raise sql_error(
-                "0A000", "AS OF SYSTEM TIME is not supported in a cursor", position=found.plan.as_of.pos
-            )
-        if found.locks:
-            block.write_txn("DECLARE CURSOR … FOR UPDATE")
-        if found.plan.may_write:
-            await self.materialize(block)
-        x = self._context.exec_context(block, catalog, ())
-        x.params = found.parameters(inner.values(found, params, self._context.env))
-        made = Cursor(
-            block, found.stream(x), columns_of(found) or (), scroll=bool(node.scroll), hold=node.hold
-        )
-        if found.plan.may_write:  # a query that writes always runs to completion
-            await made.materialize()
-        return made
+    async def open_portal(self, portal: Portal, block: Block | None, max_rows: int = 0) -> None:
+        """Start a portal's statement. Without a block it runs only until it has `max_rows` rows, as a Sync follows."""
+        portal.done = True  # Otherwise `materialize` would start it too.
+        destination = ToPortal(portal, max_rows if block is None else None)
+        await self.run(portal.prepared.source, portal.params, block, destination)
 
     async def materialize(self, block: Block) -> None:
         """Materialize portals and cursors before `block` writes, so that they do not see the write. Queries that were
@@ -257,10 +204,18 @@ class QueryRunner:
             for portal in self._queries.portals.values():
                 source = portal.prepared.source
                 if not portal.readable and not portal.done and isinstance(source.node, ast.Query):
-                    catalog, found = await self._planner.planned(source, block)
-                    if found.read_only and found.plan.as_of is None:
-                        self._begin(portal, block, catalog, found)
+                    _, executable = await self._planner.planned(source, block)
+                    if executable.read_only and executable.plan.as_of is None:
+                        await self.open_portal(portal, block)
         await self._queries.materialize(block)
+
+
+def _as_of_in_block(as_of: ast.Expr) -> FeatureNotSupportedError:
+    return FeatureNotSupportedError(
+        "AS OF SYSTEM TIME on a statement inside a transaction block",
+        hint="Begin the block with BEGIN AS OF SYSTEM TIME.",
+        position=as_of.pos,
+    )
 
 
 def inner_source(node: ast.DeclareCursor | ast.Explain, source: Source) -> Source:

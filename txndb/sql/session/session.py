@@ -35,6 +35,7 @@ from txndb.sql.session.backend_status import BackendStatus
 from txndb.sql.session.batching.submitter import Submitter
 from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext
+from txndb.sql.session.destinations import ToResult
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.planner import Planner, columns_of, must_fit, only
@@ -86,7 +87,9 @@ class Session:
         self.services.sessions.here[self.backend_status] = None
         context.info.sessions = self.services.sessions
         self.planner = Planner(context)
-        self.runner = QueryRunner(self.planner, self.transactions, self.guard)
+        self.runner = QueryRunner(self.planner, self.transactions)
+        self.to_client = ToResult(self.guard)
+        """The destination of the statements that the session's caller sends."""
         self._submitter = Submitter(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
@@ -157,11 +160,11 @@ class Session:
     def enable_streaming(self) -> None:
         """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close
         before its next request."""
-        self.runner.streams_results = True
+        self.to_client.streams = True
 
     def enable_arrow(self) -> None:
         """Let the rows of a `Result` be `ArrowRows`, if columnar copies have computed all of it."""
-        self.runner.takes_arrow = True
+        self.to_client.takes_arrow = True
 
     def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
         """Run the caller's work on a result, such as encoding it, in the turns of the session's tenant."""
@@ -276,7 +279,7 @@ class Session:
         try:
             if block is not None and block.failed:
                 self._refuse_failed(source)
-            result = await self._run_in(block, source, params)
+            result = await self.dispatch(source, params, block)
             return result
         except TxndbError as error:
             self.planner.locate(source, error)
@@ -303,25 +306,17 @@ class Session:
         elif (written := result.tag.rpartition(" ")[2]).isdigit():
             counts.rows += int(written)
 
-    async def _run_in(self, block: Block | None, source: Source, params: Sequence[object]) -> Result:
-        """Run a statement in `block`, or in a transaction of its own."""
-        read_only: bool | None = self.services.plans.get(source.text)
-        if read_only is None:
+    def dispatch(self, source: Source, params: Sequence[object], block: Block | None) -> Awaitable[Result]:
+        """Run a statement for the client, in `block` or in a transaction of its own."""
+        if self.services.plans.get(source.text) is None:
             node = self.planner.node(source)
             if not isinstance(node, PLANNED):
-                return await self.utilities.run(self, node, source, params, block)
-            read_only = isinstance(node, ast.Query) and not node.locking
-        if block is not None:
-            return await self.runner.run(block, source, params, self.runner.streams_results)
-        if read_only or self.context.reads_only:
-            return await self.runner.read(source, params)
-        return await self.transactions.autocommit(lambda own: self.runner.run(own, source, params))
+                return self.utilities.run(self, node, source, params, block)
+        return self.runner.run(source, params, block, self.to_client)
 
     async def run_inner(self, source: Source, params: Sequence[object], block: Block | None) -> Result:
-        """Run a nested statement (EXECUTE, EXPLAIN ANALYZE). In a block, it must be a query or DML."""
-        if block is not None:
-            return await self.runner.run(block, source, params)
-        return await self._run_in(None, source, params)
+        """Run a query or DML statement for the server itself, and return all of its rows."""
+        return await self.runner.run(source, params, block, ToResult(self.guard))
 
     async def run_text(self, sql: str, block: Block | None) -> Result:
         """Run an internal statement and discard its notices."""
@@ -542,14 +537,20 @@ class Session:
         if max_rows and isinstance(node, ast.Query):
             first = None
             try:
-                first = await self._read_first(portal, node, max_rows)
+                first = await self._read_first(portal, max_rows)
                 return first
             finally:
                 self._count(source, self.guard.began_us, first)
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
             must_fit(self.utilities.columns(self, node), portal.columns)
-        result = await self._run(source, portal.params)
+        # The portal keeps the rows beyond a limit, so they cannot be streamed.
+        streams = self.to_client.streams
+        self.to_client.streams = streams and not max_rows
+        try:
+            result = await self._run(source, portal.params)
+        finally:
+            self.to_client.streams = streams
         if result.columns is None:
             return result
         portal.hold(result)
@@ -559,18 +560,13 @@ class Session:
         portal.buffer = []
         return result
 
-    async def _read_first(self, portal: Portal, query: ast.Query, max_rows: int) -> Result:
+    async def _read_first(self, portal: Portal, max_rows: int) -> Result:
         """Return the first rows of a query that stays open between calls."""
         try:
             block = self.transactions.current
-            if block is None:  # a Sync follows, so a query without locks needs no transaction
-                if query.locking or self.services.plans.get(portal.prepared.source.text) is False:
-                    block = self.transactions.open_implicit()
-                else:
-                    block, portal.own_block = self.transactions.new_block(read_only=True), True
-            if block.failed:
+            if block is not None and block.failed:
                 self._refuse_failed(portal.prepared.source)
-            await self.runner.open_portal(portal, block)
+            await self.runner.open_portal(portal, block, max_rows)
             return await self._read_on(portal, max_rows)
         except TxndbError as error:
             self.planner.locate(portal.prepared.source, error)

@@ -13,16 +13,15 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
 from txndb.errors import TxndbError
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.session.block import Block
+from txndb.sql.session.execution import Execution
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.transactions import Transactions
 
 GATHERED_BYTES: Final = 4 * 1024 * 1024
 """The approximate memory for rows that are buffered before the first one is sent."""
@@ -31,10 +30,8 @@ GATHERED_BYTES: Final = 4 * 1024 * 1024
 class StreamingResult:
     """A query's result, whose rows after the first buffer are streamed."""
 
-    def __init__(
-        self, block: Block, stream: AsyncIterator[Rows], guard: Guard, transactions: Transactions
-    ) -> None:
-        self.block = block
+    def __init__(self, execution: Execution, guard: Guard) -> None:
+        self.block = execution.block
         self.first: Rows = []
         self.tag = ""
         """The command tag, which is valid after the last row."""
@@ -42,10 +39,10 @@ class StreamingResult:
         """A final step that commits the transaction if this is its last statement."""
         self.counts = StatementCounts()
         self._since_s = asyncio.get_running_loop().time()
-        self._stream = stream
+        self._execution = execution
+        self._stream = execution.batches(to_the_end=True)
         self._guard = guard
-        self._transactions = transactions
-        self._own = False
+        self._transactions = execution.transactions
         self._count = 0
 
     async def gather(self) -> bool:
@@ -64,18 +61,13 @@ class StreamingResult:
             if size >= GATHERED_BYTES:
                 self._count = len(self.first)
                 await self._check()
+                self._execution.keep_open()
                 return True
         return False
 
     async def _check(self) -> None:
-        self.block.check_lease()
         if self.block.txn is not None:
             await self.block.txn.check()
-
-    def own_block(self) -> None:
-        """Take ownership of the snapshot, so that it ends with the stream."""
-        self._own = True
-        self._transactions.lend(self.block)
 
     async def _next(self) -> Rows | None:
         batch = await anext(self._stream, None)
@@ -93,15 +85,8 @@ class StreamingResult:
             raise await transactions.failed(await self.block.error_to_report(error)) from None
         if self.then is not None:
             await run(self.then(), self._since_s)
-        elif self._own:
-            self.block.apply_notifies()
         self.tag = f"SELECT {self._count}"
 
     async def close(self) -> None:
         """Stop reading and release the stream."""
-        if isinstance(self._stream, AsyncGenerator):
-            await self._stream.aclose()
-        if self._own:
-            self._own = False
-            self.block.release()
-            await self.block.released()
+        await self._stream.aclose()

@@ -13,7 +13,9 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from traceback import clear_frames
 from typing import Final, TypeVar, cast
 
@@ -21,13 +23,15 @@ from txndb.errors import InternalError, OverloadedError, RetryError, TxndbError
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraint_queue import run_deferred_checks
-from txndb.sql.session.block import WEAK_LEVELS, Block
+from txndb.sql.session.block import WEAK_LEVELS, Block, SavepointMark
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.timeouts import RetryDeadline
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50
+UNNAMED: Final = ""
+"""The name of the savepoints that the server opens. A client cannot use it."""
 
 
 class Transactions:
@@ -93,7 +97,7 @@ class Transactions:
             read_only=read_only and not moves_on,
             age=age,
             at=at,
-            settings=self.context.settings.values if not read_only or explicit else None,
+            settings=self.context.settings.values,
         )
         block.writes_refused = moves_on
         block.set_isolation(level)
@@ -116,17 +120,16 @@ class Transactions:
         """Open the transaction that a batch or a query string shares."""
         read_only = self.context.reads_only
         block = self.current = self.new_block(read_only=read_only, age=self.take_age(read_only))
-        block.start_settings = dict(self.context.settings.values)
         return block
 
-    def open_copy(self, *, read_only: bool) -> Block:
-        """Open the transaction of a standalone COPY. Its data may stop in many ways, so it ends with the session at the
-        latest; otherwise DDL would wait for it forever (D2)."""
-        self._lent = self.new_block(read_only=read_only)
+    def open_copy(self) -> Block:
+        """Open the transaction of a standalone COPY FROM. Its data may stop in many ways, so it ends with the session
+        at the latest; otherwise DDL would wait for it forever (D2)."""
+        self._lent = self.new_block()
         return self._lent
 
     def lend(self, block: Block) -> None:
-        """Register the block of a streamed result, to end it with the session. Like a COPY, it may never finish."""
+        """Keep the snapshot of a query open for its reader, but at most until the session ends."""
         self._lent = block
 
     # --- ending
@@ -258,11 +261,46 @@ class Transactions:
             self.context.settings.values = dict(block.start_settings)
             self.context.take_settings()
 
+    # --- savepoints
+
+    async def rollback_to(self, block: Block, name: str) -> SavepointMark:
+        """Undo the writes, settings and queries since a savepoint, but keep the row locks."""
+        mark = block.rollback_to(name)
+        settings = self.context.settings
+        if settings.values != mark.settings or settings.replaced != mark.local_settings:
+            settings.values = dict(mark.settings)
+            settings.replaced = dict(mark.local_settings)
+            self.settings_changed()
+        await self.queries.drop_after(len(block.savepoints) - 1)
+        await block.released()
+        return mark
+
+    @contextmanager
+    def subtransaction(self, block: Block) -> Iterator[None]:
+        """Run the `with` block under a savepoint with the name `UNNAMED`."""
+        depth = len(block.savepoints)
+        block.savepoint(UNNAMED, self.context.settings.values, self.context.settings.replaced)
+        try:
+            yield
+        finally:
+            block.end_savepoints(depth)
+            self.queries.keep_released(depth)
+
     # --- autocommit
 
-    async def autocommit(self, work: Callable[[Block], Awaitable[T]], *, lock_wait_us: int = 0) -> T:
-        """Run `work` in its own transaction. After a lost conflict, retry with the same age until `lock_wait_us` has
-        passed in total (0: no limit).
+    def autocommit(
+        self, work: Callable[[Block], Awaitable[T]], *, read_only: bool = False, lock_wait_us: int = 0
+    ) -> Awaitable[T]:
+        """Run `work` in its own transaction and commit, with the retries of `retrying`."""
+        return self.retrying(
+            partial(self.run_once, work=work), read_only=read_only, lock_wait_us=lock_wait_us
+        )
+
+    async def retrying(
+        self, attempt: Callable[[Block], Awaitable[T]], *, read_only: bool = False, lock_wait_us: int = 0
+    ) -> T:
+        """Give `attempt` a new transaction, which it must end. After a lost conflict, retry with the same age until
+        `lock_wait_us` has passed in total (0: no limit).
 
         The client has received nothing yet, so the server can retry by itself (rule K6). This differs from `txn.run`: a
         block also has a catalog lease, an error may stem from an inconsistent view (K4), and the deciding commit
@@ -271,28 +309,31 @@ class Transactions:
         age, self.inherited_age = self.inherited_age, None
         deadline = RetryDeadline(lock_wait_us)
         notice_count = len(self.context.notices)
-        for attempt in range(ATTEMPTS_MAX):
-            block = self.new_block(age=age)
-            block.must_be_newest = attempt > 0
-            assert block.txn is not None
-            age = block.txn.age
+        advisory_counts = self.context.locks.session_counts()
+        for number in range(1, ATTEMPTS_MAX + 1):
+            block = self.new_block(read_only=read_only, age=age)
+            block.must_be_newest = number > 1
+            if block.txn is not None:
+                age = block.txn.age
             try:
-                return await self.run_once(block, work)
+                return await attempt(block)
             except RetryError as error:
                 deadline.check_deadline(error)
                 del self.context.notices[notice_count:]
-                if self.context.locks.taken_by_statement:
-                    await self.context.locks.release_statement_locks()
+                await self.context.locks.restore_session_counts(advisory_counts)
                 # The frames would hold the rows read and written until a late garbage collection.
                 clear_frames(error.__traceback__)
-                if attempt == ATTEMPTS_MAX - 1:
+                if number == ATTEMPTS_MAX:
                     raise
         raise AssertionError("unreachable")
 
     async def run_once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
-        """Run `work` in `block` and commit."""
+        """Run `work` in `block` and commit. If `work` lends a snapshot to a reader, the reader ends it."""
         result = await self._run_or_roll_back(block, work(block))
-        await self.commit(block)
+        if block.txn is not None:
+            await self.commit(block)
+        elif block is not self._lent:
+            await block.end_snapshot()
         return result
 
     async def _run_or_roll_back(self, block: Block, work: Awaitable[T]) -> T:

@@ -8,6 +8,7 @@ from typing import Literal
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.types.encodings import UTF8, Encoding, find_encoding
 
@@ -78,3 +79,13 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
         force_not_null=forced("FORCE_NOT_NULL", options.force_not_null),
         force_null=forced("FORCE_NULL", options.force_null),
     )
+
+
+def copied_columns(table: TableDesc, node: ast.Copy) -> tuple[str, ...]:
+    """The columns of the data: those named, or all that are not generated."""
+    for name in node.columns:
+        column = table.column(name)
+        if column is not None and column.generated is not None:
+            detail = "Generated columns cannot be used in COPY."
+            raise sql_error("42P10", f'column "{name}" is a generated column', detail=detail)
+    return node.columns or tuple(c.name for c in table.columns if not c.hidden and c.generated is None)

@@ -1,4 +1,4 @@
-"""COPY FROM STDIN and TO STDOUT.
+"""Starts COPY, and runs COPY FROM STDIN.
 
 COPY FROM is one INSERT in batches: the lines of each batch are parsed, checked and buffered together, all in one
 transaction (the block's, or one of its own that commits at the end). The data cannot be requested again, so a
@@ -8,11 +8,9 @@ transaction that needs a retry fails with 40001.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from operator import add
 from typing import Any
-
-from msgspec.structs import replace
 
 from txndb.errors import (
     FeatureNotSupportedError,
@@ -20,17 +18,15 @@ from txndb.errors import (
     RetryError,
     SqlError,
     TxndbError,
-    sql_error,
 )
-from txndb.sql import types
 from txndb.sql.binder.targets import has_instead, view_as_table
-from txndb.sql.catalog.descriptors import TableDesc, ViewDesc, column_type, is_rowid
-from txndb.sql.commands.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
+from txndb.sql.catalog.descriptors import ViewDesc, column_type, is_rowid
+from txndb.sql.commands.copy.binary import BinaryReader
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
-from txndb.sql.commands.copy.layout import Layout, layout_of
+from txndb.sql.commands.copy.export import copy_to
+from txndb.sql.commands.copy.layout import copied_columns, layout_of
 from txndb.sql.commands.copy.rows import RowBuffer, RowReader
-from txndb.sql.commands.copy.writing import header_line, line_writer
-from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
+from txndb.sql.ddl.lookup import find_table, schema_id_of
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
@@ -39,7 +35,8 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.block import Block
+from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.timeouts import Bound
@@ -54,10 +51,7 @@ async def start_copy(session: Session, node: ast.Copy, _s: Source, _p: object, b
     """Start a COPY. The result holds the object through which the caller sends or receives the data."""
     if node.direction == "FROM":
         return await _copy_from(session, node, block)
-    return await _copy_to(session, node, block)
-
-
-# --- FROM
+    return await copy_to(session, node, block)
 
 
 async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> Result:
@@ -65,7 +59,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         raise FeatureNotSupportedError("COPY FROM … WHERE is not supported", position=node.pos)
     assert node.table is not None
     owns_block = block is None
-    used = block if block is not None else session.transactions.open_copy(read_only=False)
+    used = block if block is not None else session.transactions.open_copy()
     try:
         used.write_txn("COPY FROM")
         info = session.context.info
@@ -76,7 +70,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             if isinstance(view, ViewDesc) and has_instead(view, "INSERT")
             else find_table(catalog, info, node.table)
         )
-        names = _copied_columns(table, node)
+        names = copied_columns(table, node)
         row = tuple(ast.Param(index=i) for i in range(1, len(names) + 1))
         insert = ast.Insert(
             table=node.table,
@@ -107,16 +101,6 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         if owns_block:
             await used.rollback()
         raise
-
-
-def _copied_columns(table: TableDesc, node: ast.Copy) -> tuple[str, ...]:
-    """The columns of the data: those named, or all that are not generated."""
-    for name in node.columns:
-        column = table.column(name)
-        if column is not None and column.generated is not None:
-            detail = "Generated columns cannot be used in COPY."
-            raise sql_error("42P10", f'column "{name}" is a generated column', detail=detail)
-    return node.columns or tuple(c.name for c in table.columns if not c.hidden and c.generated is None)
 
 
 class CopyFrom:
@@ -157,7 +141,8 @@ class CopyFrom:
         self.count = 0
         self.loader: BulkLoader | None = None
         assert block.catalog is not None
-        self.x = session.context.exec_context(block, block.catalog, ())
+        x = session.context.exec_context(block, block.catalog, ())
+        self.x = Execution(session.transactions, block, found, x, ()).x
 
     def bound(self) -> Bound | None:
         """Return how long to wait for the next data, and the error to raise after that."""
@@ -290,98 +275,3 @@ def _stored_rows(found: Executable) -> Batch:
         return project(list(map(add, rows, zip(rowids))), params, context)
 
     return with_rowids
-
-
-# --- TO
-
-
-async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:
-    query = node.query
-    if query is None:
-        assert node.table is not None
-        targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in node.columns) or (
-            ast.Target(expr=ast.Star()),
-        )
-        with reading(session.services, block) as used:
-            found_table = maybe_table(await used.tracking_catalog(), session.context.info, node.table)
-        if found_table is not None and found_table.strategy:
-            message = f'cannot copy from partitioned table "{found_table.name}"'
-            raise sql_error("42809", message, hint="Use COPY (SELECT ...) TO.")
-        if found_table is not None and any(c.generated is not None for c in found_table.columns):
-            copied = _copied_columns(found_table, node)
-            targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in copied)
-        body = ast.Select(targets=targets, from_=(ast.TableRef(name=replace(node.table, only=True)),))
-        query = ast.Query(body=body, pos=node.pos)
-    if not isinstance(query, ast.Query):
-        raise FeatureNotSupportedError("COPY of a data-changing statement", position=node.pos)
-    statement_block = session.transactions.open_copy(read_only=True) if block is None else block
-    try:
-        # the query has no text of its own, so its syntax tree is the cache key
-        _, found = await session.planner.planned(Source(repr(query), node=query), statement_block)
-        if found.plan.as_of is not None:
-            raise FeatureNotSupportedError("COPY of a query AS OF SYSTEM TIME", position=node.pos)
-        names = [c.name for c in found.output or ()]
-        catalog = await statement_block.current_catalog()
-        table = None if node.table is None else maybe_table(catalog, session.context.info, node.table)
-        known = names if table is None else [c.name for c in table.columns if not c.hidden]
-        layout = layout_of(node, session.context.settings.get("client_encoding"), names, known)
-    except BaseException:
-        if block is None:
-            statement_block.release()
-        raise
-    return Result("COPY", copy=CopyTo(session, layout, statement_block, block is None, found))
-
-
-class CopyTo:
-    """A running COPY TO STDOUT, over which the caller iterates to get the data."""
-
-    def __init__(
-        self, session: Session, layout: Layout, block: Block, owns_block: bool, found: Executable
-    ) -> None:
-        self.session = session
-        self.since_s = asyncio.get_running_loop().time()
-        self.layout = layout
-        self.binary = layout.binary
-        self.block = block
-        self.owns_block = owns_block
-        self.then: Callable[[], Awaitable[None]] | None = None
-        self.found = found
-        self.tag = "COPY 0"
-
-    @property
-    def column_count(self) -> int:
-        """Number of columns of a line."""
-        return len(self.found.output or ())
-
-    async def __aiter__(self) -> AsyncIterator[list[bytes]]:
-        session, block = self.session, self.block
-        output = self.found.output or ()
-        if self.binary:
-            lines = row_writer([c.type for c in output], session.env)
-        else:
-            lines = line_writer(self.layout, [types.text_formatter(c.type, session.env) for c in output])
-        count, start = 0, HEADER if self.binary else b""
-        assert block.catalog is not None
-        x = session.context.exec_context(block, block.catalog, self.found.parameters(()))
-        try:
-            if self.layout.header:
-                yield [header_line(self.layout, [c.name for c in output])]
-            stream = self.found.stream(x, to_the_end=True)
-            while (batch := await session.guard.run(anext(stream, None), self.since_s)) is not None:
-                block.check_lease()
-                count += len(batch)
-                written = lines(batch)
-                if start and written:  # the header goes with the first row
-                    written[0], start = start + written[0], b""
-                yield written
-            block.check_lease()
-            if self.binary:
-                yield [start + TRAILER]
-        except TxndbError as error:
-            raise await session.transactions.failed(await block.error_to_report(error)) from None
-        finally:
-            if self.owns_block:
-                block.release()
-        if self.then is not None:
-            await session.guard.run(self.then(), self.since_s)
-        self.tag = f"COPY {count}"

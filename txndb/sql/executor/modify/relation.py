@@ -45,7 +45,9 @@ class ResultRelation:
         self._unique += self.writer.unique
         self._arbiters: list[IndexCodec] = []
         self._exclusions: list[Exclusion] = []
+        self._updates_conflicts = False
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
+            self._updates_conflicts = plan.conflict.update
             named = plan.conflict.arbiters
             self._arbiters = [index for index in self._unique if not named or index.id in named]
             self._exclusions = [
@@ -124,66 +126,88 @@ class ResultRelation:
         """Lock the unique keys that new rows will probably have in one request, so that no row waits for its own."""
         if len(rows) > 1 and self._unique:
             async for piece in in_turns(len(rows)):
-                keys = dict.fromkeys(key for at in piece for _, key in _keys(rows[at], self._unique))
-                await txn_of(x).get([key for key in keys if len(key) <= KEY_BYTES_MAX], Lock.EXCLUSIVE)
+                await self._lock_unique_keys(rows[piece.start : piece.stop], self._unique, txn_of(x))
+
+    async def _lock_unique_keys(
+        self, rows: Rows, indexes: Sequence[IndexCodec], txn: Txn
+    ) -> dict[bytes, bytes | None]:
+        """Lock and read the keys of new rows in unique indexes.
+
+        UPDATE and DELETE lock a row before its index entries, but ON CONFLICT DO UPDATE finds the row through an entry.
+        At READ COMMITTED it therefore releases the entries while it waits for the row, or the two would deadlock.
+        """
+        keys = {key: index for row in rows for index, key in _keys(row, indexes) if len(key) <= KEY_BYTES_MAX}
+        while True:
+            mark = txn.lock_mark() if self._updates_conflicts and txn.no_wound else None
+            values = dict(zip(keys, await txn.get(list(keys), Lock.EXCLUSIVE), strict=True))
+            if mark is None:
+                return values
+            row_keys = [
+                self._row_key(index, entry)
+                for key, index in keys.items()
+                if (entry := values[key]) is not None and not index.primary and index in self._arbiters
+            ]
+            if not row_keys or await txn.try_lock(row_keys):
+                return values
+            await txn.downgrade_locks(mark)
+            await txn.lock(row_keys)
+
+    def _row_key(self, index: IndexCodec, entry: bytes) -> bytes:
+        """Return the key of the row that an entry of a secondary index points to."""
+        values = index.decode(entry)
+        return self.codec.primary_key_of_values([values[slot] for slot in index.pk_slots])
 
     async def find_conflict(self, row: Row, txn: Txn) -> Row | None:
-        """Return the first stored row that conflicts with `row` on an arbiter index."""
+        """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
+        locks that row, and gets `row` in its place."""
+        values = await self._lock_unique_keys([row], self._arbiters, txn)
         for index, key in _keys(row, self._arbiters):
-            (value,) = await txn.get([key], Lock.EXCLUSIVE)
+            value = values.get(key)
             if value is None:
                 continue
+            if not self._updates_conflicts:
+                return row
             if not index.primary:
-                entry = index.decode(value)
-                primary = self.codec.primary_key_of_values([entry[s] for s in index.pk_slots])
-                (value,) = await txn.get([primary], Lock.EXCLUSIVE)
+                (value,) = await txn.get([self._row_key(index, value)], Lock.EXCLUSIVE)
                 if value is None:
                     raise InternalError(f"index {index.index.name} has an entry without a row")
             return self.codec.decode(value)
         for exclusion in self._exclusions:
             if await exclusion.refuses(row, txn):
-                return row  # only DO NOTHING has such arbiters, and it does not read the row
+                return row  # Only DO NOTHING has such arbiters.
         return None
 
     async def _upsert(self, rows: Rows, x: ExecContext, conflict: OnConflict, error: SqlError | None) -> Rows:
         """Insert, skip or update each row, which sees those before it. Then raise `error`, which is the next row's.
         Each returned row ends with whether it was updated."""
-        txn, codec, indexes = txn_of(x), self.codec, self._arbiters + self._non_arbiters
-        await txn.get(
-            list(dict.fromkeys(key for row in rows for _, key in _keys(row, indexes))), Lock.EXCLUSIVE
-        )
-        mark = txn.savepoint()
+        txn = txn_of(x)
+        codec = self.codec
+        await self._lock_unique_keys(rows, self._unique, txn)
         written: set[bytes] = set()
         results: Rows = []
         inserted: Rows = []
         old: Rows = []
         updated: Rows = []
-        try:
-            for row in rows:
-                existing = await self.find_conflict(row, txn)
-                if existing is None:
-                    for index, key in _keys(row, self._non_arbiters):
-                        if await txn.get([key], Lock.EXCLUSIVE) != [None]:
-                            raise unique_violation(codec, index.index, row)
-                    write_row(codec, txn, row)
-                    inserted.append(stored := row)
-                elif (
-                    new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)
-                ) is not None:
-                    stored = await self.complete(new, x, "UPDATE")
-                    (existing,) = await read_index_values(codec, txn, [existing])
-                    await replace_rows(codec, txn, [existing], [stored])
-                    old.append(existing)
-                    updated.append(stored)
-                else:
-                    continue
-                written.add(codec.key_of(stored))
-                results.append((*stored, existing is not None))
-            if error is not None:
-                raise error
-        except SqlError:
-            txn.rollback_to(mark)
-            raise
+        for row in rows:
+            existing = await self.find_conflict(row, txn)
+            if existing is None:
+                for index, key in _keys(row, self._non_arbiters):
+                    if await txn.get([key], Lock.EXCLUSIVE) != [None]:
+                        raise unique_violation(codec, index.index, row)
+                write_row(codec, txn, row)
+                inserted.append(stored := row)
+            elif (new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)) is not None:
+                stored = await self.complete(new, x, "UPDATE")
+                (existing,) = await read_index_values(codec, txn, [existing])
+                await replace_rows(codec, txn, [existing], [stored])
+                old.append(existing)
+                updated.append(stored)
+            else:
+                continue
+            written.add(codec.key_of(stored))
+            results.append((*stored, existing is not None))
+        if error is not None:
+            raise error
         self.writer.queue_after_checks(x, [], inserted)
         self.writer.queue_after_checks(x, old, updated)
         return results

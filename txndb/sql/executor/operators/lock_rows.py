@@ -1,7 +1,8 @@
 """SKIP LOCKED and NOWAIT: rows are chosen without locks, and then as many as are wanted are locked.
 
 So a worker takes the first free job of a queue and leaves the others free, whatever the query's order. A row that has
-changed since it was chosen may no longer qualify. The query then runs again, and keeps the locks that it has.
+changed since it was chosen may no longer qualify. SKIP LOCKED skips it if there are enough other rows. Otherwise the
+whole statement starts again, and keeps the locks that it has (rule K11).
 
 Only the scans of the tables that the clause names read without locks (`locking_scan.ScanLocking`). At SERIALIZABLE that
 is allowed only for SKIP LOCKED (rule K8), so there the scans of a table with NOWAIT lock their own rows.
@@ -21,13 +22,15 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import referenced_ties, row_is_locked
+from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
 from txndb.sql.executor.table import table_codec
 from txndb.sql.plan.logical import LockTarget
 from txndb.txn.api import Claim, Lock, Txn
 
 AT_ONCE: Final = 64
 """At most this many rows are claimed in one request."""
-LOOKS_MAX: Final = 20
+RESTARTS_MAX: Final = 20
+"""After this many restarts, SKIP LOCKED skips all changed rows."""
 
 
 class LockedTable:
@@ -71,9 +74,8 @@ class LockRows(Operator):
 
     def _to_claim(self, x: ExecContext) -> list[LockedTable]:
         """The tables whose scans do not lock their rows themselves."""
-        return [
-            target for target in self.targets if not target.nowait or (x.txn is not None and x.txn.no_wound)
-        ]
+        is_read_committed = read_committed_view(x.view) is not None
+        return [target for target in self.targets if is_read_committed or not target.nowait]
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return super().batches(x) if self._to_claim(x) else self.input.batches(x)
@@ -87,17 +89,19 @@ class LockRows(Operator):
         if self.wanted is not None:
             bounds = self.wanted((), x.params, x.env)
             count = None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
-        for _ in range(LOOKS_MAX):
-            rows, changed = await self._look(x, x.txn, targets, count)
-            if not changed or len(rows) == count:
-                break
+        rows, has_changed = await self._choose(x, x.txn, targets, count)
+        if has_changed:
+            may_skip = len(rows) == count or x.work.restarts >= RESTARTS_MAX
+            if not may_skip or any(target.nowait for target in targets):
+                raise RestartStatementError
         return rows
 
-    async def _look(
+    async def _choose(
         self, x: ExecContext, txn: Txn, targets: list[LockedTable], count: int | None
     ) -> tuple[Rows, bool]:
-        """Run the input once; return the rows that are now locked, and whether a chosen row had changed."""
-        view = txn.unlocked_view(at_once=True)
+        """Run the input; return the rows that are now locked, and whether a chosen row had changed."""
+        read_committed = read_committed_view(x.view)
+        view = txn.unlocked_view(at_once=True) if read_committed is None else read_committed.snapshot
         kept: Rows = []
         changed = False
         if count == 0:
@@ -113,7 +117,12 @@ class LockRows(Operator):
                 for target in targets:
                     claims = await target.claim(x.catalog.tracking(None), txn, rows, view.timestamp)
                     changed = changed or Claim.CHANGED in claims
-                    rows = [row for row, claim in zip(rows, claims, strict=True) if claim is Claim.OWN]
+                    # With NOWAIT a changed row counts towards the limit, so that no further row is locked.
+                    rows = [
+                        row
+                        for row, claim in zip(rows, claims, strict=True)
+                        if claim is Claim.OWN or target.nowait
+                    ]
                 kept += rows
                 if len(kept) == count:
                     return kept, changed

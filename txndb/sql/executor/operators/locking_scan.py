@@ -23,6 +23,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn
@@ -85,7 +86,8 @@ class ScanLocking:
 
     def context(self, x: ExecContext) -> ExecContext:
         """The statement's context with the view for this scan."""
-        if x.txn is not None and (self.policy == "BLOCK" or (self.policy == "NOWAIT" and not x.txn.no_wound)):
+        locks_itself = self.policy == "BLOCK" or (self.policy == "NOWAIT" and not read_committed_view(x.view))
+        if x.txn is not None and locks_itself:
             return x.with_view(_LockingView(self, x.view, x.txn))
         if x.unlocked is None:
             raise InternalError("rows are chosen for a lock that no operator takes")

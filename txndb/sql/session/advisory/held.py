@@ -26,6 +26,7 @@ HELD_MAX: Final = 10_000
 
 
 Act = Literal["take", "try", "free"]
+SessionCounts = dict[tuple[bytes, bool], int]
 
 
 class LockRequest(NamedTuple):
@@ -63,7 +64,7 @@ class AdvisoryLocks:
         self._notifications = notifications
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
-        self._session: dict[tuple[bytes, bool], int] = {}
+        self._session: SessionCounts = {}
         """The count of unreleased session-level acquisitions of each (name, shared)."""
         self._transaction: dict[tuple[bytes, bool], None] = {}
         """The locks that the transaction holds, in the order in which it first took them."""
@@ -72,8 +73,6 @@ class AdvisoryLocks:
         self._me: SessionId | None = None
         self._numbers: dict[tuple[bytes, bool], int] = {}
         """The acquisition number of each stored lock."""
-        self.taken_by_statement: list[LockRequest] = []
-        """The session-level locks that the running statement has taken."""
         self._bounds_transaction = False
         """Whether the open transaction still needs the lease for its commit."""
         self.wanted: tuple[bytes, bool] | None = None
@@ -90,12 +89,16 @@ class AdvisoryLocks:
         self.must_hold()
         return await (self._free(call) if call.act == "free" else self._take(call))
 
-    async def release_statement_locks(self) -> None:
-        """Release the statement's session-level locks before a retry, which would acquire them again."""
-        while self.taken_by_statement:
-            call = self.taken_by_statement.pop()
-            if (call.name, call.shared) in self._session:
-                await self._free(call)
+    def session_counts(self) -> SessionCounts:
+        """Return how often the session holds each of its session-level locks."""
+        return self._session.copy()
+
+    async def restore_session_counts(self, counts: SessionCounts) -> None:
+        """Undo the calls of a statement that will run again. A lock that it has given up altogether stays free."""
+        for name, shared in list(self._session):
+            self._session[name, shared] = counts.get((name, shared), 1)
+            if (name, shared) not in counts:
+                await self._free(LockRequest("free", name, shared))
 
     # --- acquiring
 
@@ -112,7 +115,6 @@ class AdvisoryLocks:
                 self._info.running.locks = self
         else:
             self._session[held] = self._session.get(held, 0) + 1
-            self.taken_by_statement.append(call)
         self.must_hold()  # the lease may have ended during the wait
         return True
 

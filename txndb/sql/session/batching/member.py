@@ -14,13 +14,14 @@ from typing import Any, Final, Protocol
 from txndb.errors import TxndbError
 from txndb.ranges.lockitems import tie_of
 from txndb.sql.bridge import CannotWaitError
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.source import Source
-from txndb.txn.api import Lock
+from txndb.txn.api import Lock, LockMark
 
 KEYS_MAX: Final = 128
 WRITE_BYTES_MAX: Final = 64 * 1024
@@ -167,6 +168,15 @@ class Member:
         if keys:
             await self.get(keys, Lock.EXCLUSIVE)
 
+    def lock_mark(self) -> LockMark:
+        """The locks belong to the batch."""
+        return LockMark()
+
+    async def try_lock(self, keys: Sequence[bytes]) -> bool:
+        """A member may wait here, because a batch that waits for long is dissolved and releases its locks."""
+        await self.lock(keys)
+        return True
+
     def unlocked_view(self) -> _UnlockedView:
         return _UnlockedView(self)
 
@@ -179,14 +189,12 @@ class Member:
     def delete(self, key: bytes) -> None:
         self.put(key, None)
 
-    def savepoint(self) -> dict[bytes, bytes | None]:
-        return dict(self.writes)
-
-    def rollback_to(self, savepoint: dict[bytes, bytes | None]) -> None:
-        self.writes = savepoint
-
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         self.row_counts.append((table_id, old, new))
+
+    def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
+        """A batch runs no DDL."""
+        return False
 
 
 class _UnlockedView:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
@@ -11,7 +11,6 @@ from txndb.errors import TxndbError, sql_error
 from txndb.limits import PARAMETERS_MAX
 from txndb.sql import types
 from txndb.sql.binder.variables import Variables
-from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.parse.normalize import Lifted, Normalized, normalize
@@ -25,16 +24,6 @@ _LIFTED = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 
 NORMALIZED_CHARS: Final = 2048
 """Longer texts are normalised each time."""
-
-
-class Explainer(Protocol):
-    """Takes the place of a statement's execution, for EXPLAIN."""
-
-    executes: bool
-    """Whether it runs the statement."""
-
-    async def run(self, found: Executable, x: ExecContext) -> None:
-        """Explain the statement. This is called again if the transaction is retried."""
 
 
 class Source(msgspec.Struct, eq=False):
@@ -60,7 +49,6 @@ class Source(msgspec.Struct, eq=False):
     """The client's original text, if literals were lifted from it."""
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
-    explainer: Explainer | None = None
     batch_plan: tuple[object, int, Executable] | None = None
     """The stamp of a catalog, a version of the session's settings, and the plan for batches under both."""
 

@@ -150,10 +150,8 @@ class Cursor(msgspec.Struct, eq=False):
         while self.stream is not None and (until is None or self.read_count < until):
             try:
                 self.rows += await anext(self.stream)
-                self.block.check_lease()
             except StopAsyncIteration:
                 self.stream = None
-                self.block.check_lease()
             except BaseException:
                 self.broken = True  # otherwise the query would seem to have no more rows
                 raise

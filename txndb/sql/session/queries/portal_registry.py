@@ -45,9 +45,7 @@ class OpenQueries:
         cursor = self.cursors.pop(name, None)
         if cursor is not None and cursor.persisted:
             cursor.block.release()
-        portal = self.portals.pop(name, None)
-        if portal is not None and portal.own_block:
-            portal.release()
+        self.portals.pop(name, None)
 
     def rows(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
         """Yield the rows of pg_cursors."""

@@ -41,8 +41,6 @@ class Portal(msgspec.Struct, eq=False):
     readable: bool = False
     """Whether its query runs, or has run to its end and left rows."""
     block: Block | None = None
-    own_block: bool = False
-    """Whether `block` is a snapshot for this query alone, to be released with it."""
     _rows_ahead: int = 1
     """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
     tag: str = "SELECT 0"
@@ -53,15 +51,18 @@ class Portal(msgspec.Struct, eq=False):
 
     def begin(
         self,
-        block: Block,
         columns: tuple[ColumnInfo, ...] | None,
         stream: AsyncIterator[list[Any]],
         *,
         has_effects: bool,
     ) -> None:
-        """Start the portal's query in `block`."""
+        """Start the portal's query."""
         self._rows_ahead = 0 if has_effects else 1
-        self.block, self.columns, self.stream, self.readable = block, columns, stream, True
+        self.columns = columns
+        self.stream = stream
+        self.buffer = []
+        self.readable = True
+        self.done = False
 
     def hold(self, result: Result) -> None:
         """Store the rows of a statement that has run to completion."""
@@ -76,13 +77,10 @@ class Portal(msgspec.Struct, eq=False):
         """Read until there are more rows than asked for, or no more at all (0: all)."""
         try:
             while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
-                assert self.stream is not None and self.block is not None
+                assert self.stream is not None
                 batch = await anext(self.stream, None)
-                self.block.check_lease()  # the absence of rows must be validated too
                 if batch is None:
                     self.done = True
-                    self.release()
-                    await self.block.released()
                 else:
                     self.buffer += batch
         except BaseException:
@@ -109,27 +107,20 @@ class Portal(msgspec.Struct, eq=False):
         made.place = made.first if self.given else 0
         return made
 
-    def release(self) -> None:
-        """Release the portal's own snapshot, if any. A transaction is ended elsewhere."""
-        if self.own_block and self.block is not None:
-            self.block.release()
-
     async def materialize(self) -> None:
         """Materialize the remaining rows before the transaction writes (invariant 1). An error in the query does not
         fail the write; it is raised if the client reads that far."""
-        stream, block = self.stream, self.block
-        if stream is None or block is None or self.done:
+        stream = self.stream
+        if stream is None or self.done:
             return
         rows = list(self.buffer)
         try:
             async for batch in stream:
-                block.check_lease()
                 rows += batch
                 if len(rows) > CURSOR_ROWS_MAX:
                     raise LimitError(
                         f"a portal would hold more than {CURSOR_ROWS_MAX} rows at once in memory"
                     )
-            block.check_lease()
         except SqlError as error:
             self.stream, self.buffer = _failing(error), rows
             return

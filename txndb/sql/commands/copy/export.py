@@ -1,0 +1,134 @@
+"""COPY TO STDOUT: an ordinary statement whose rows are sent as COPY data."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.errors import (
+    FeatureNotSupportedError,
+    sql_error,
+)
+from txndb.sql import types
+from txndb.sql.commands.copy.binary import HEADER, TRAILER, row_writer
+from txndb.sql.commands.copy.layout import Layout, copied_columns, layout_of
+from txndb.sql.commands.copy.writing import header_line, line_writer
+from txndb.sql.ddl.lookup import maybe_table
+from txndb.sql.executor.writer import in_turns
+from txndb.sql.parse import ast
+from txndb.sql.plan.physical import OutputColumn
+from txndb.sql.session.api import Result, RowStream
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.destinations import ToResult
+from txndb.sql.session.execution import Destination, Execution
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+
+
+async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:
+    query = node.query
+    table_columns = None
+    if query is None:
+        assert node.table is not None
+        targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in node.columns) or (
+            ast.Target(expr=ast.Star()),
+        )
+        with reading(session.services, block) as used:
+            found_table = maybe_table(await used.tracking_catalog(), session.context.info, node.table)
+        if found_table is not None and found_table.strategy:
+            message = f'cannot copy from partitioned table "{found_table.name}"'
+            raise sql_error("42809", message, hint="Use COPY (SELECT ...) TO.")
+        if found_table is not None and any(c.generated is not None for c in found_table.columns):
+            copied = copied_columns(found_table, node)
+            targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in copied)
+        if found_table is not None:
+            table_columns = [column.name for column in found_table.columns if not column.hidden]
+        body = ast.Select(targets=targets, from_=(ast.TableRef(name=replace(node.table, only=True)),))
+        query = ast.Query(body=body, pos=node.pos)
+    # The query has no text of its own, so its syntax tree is the cache key.
+    source = Source(repr(query), node=query)
+    copy = await session.runner.run(source, (), block, _ToCopy(session, node, table_columns))
+    return Result("COPY", copy=copy)
+
+
+class CopyTo:
+    """A running COPY TO STDOUT, over which the caller iterates to get the data."""
+
+    def __init__(self, session: Session, layout: Layout, output: Sequence[OutputColumn]) -> None:
+        self.binary = layout.binary
+        self.column_count = len(output)
+        self.then: Callable[[], Awaitable[None]] | None = None
+        self.tag = "COPY 0"
+        self._guard = session.guard
+        self._since_s = asyncio.get_running_loop().time()
+        self._count = 0
+        self._first: deque[list[bytes]] = deque()
+        self._rest: RowStream | None = None
+        self._may_be_cancelled = True
+        if layout.header:
+            self._first.append([header_line(layout, [column.name for column in output])])
+        if self.binary:
+            self._lines = row_writer([column.type for column in output], session.env)
+        else:
+            self._lines = line_writer(
+                layout, [types.text_formatter(column.type, session.env) for column in output]
+            )
+
+    async def start(self, execution: Execution) -> None:
+        """Read and encode the first rows. For a statement that writes these are all, so nothing fails after its own
+        transaction has committed."""
+        result = await ToResult(self._guard, streams=True).receive(execution)
+        self._rest = result.rest
+        self._may_be_cancelled = not execution.commits_at_once
+        async for piece in in_turns(len(result.rows)):
+            self._first.append(self._encode(result.rows[piece.start : piece.stop]))
+
+    async def __aiter__(self) -> AsyncIterator[list[bytes]]:
+        try:
+            while self._first:
+                yield self._first.popleft()
+                if self._may_be_cancelled:
+                    await self._guard.run(asyncio.sleep(0), self._since_s)
+            if self._rest is not None:
+                async for batch in self._rest:
+                    yield self._encode(batch)
+        finally:
+            if self._rest is not None:
+                await self._rest.close()
+        if self.binary:
+            yield [TRAILER if self._count else HEADER + TRAILER]
+        if self.then is not None:
+            await self._guard.run(self.then(), self._since_s)
+        self.tag = f"COPY {self._count}"
+
+    def _encode(self, rows: list[Any]) -> list[bytes]:
+        lines = self._lines(rows)
+        if self.binary and lines and not self._count:  # The header goes with the first row.
+            lines[0] = HEADER + lines[0]
+        self._count += len(rows)
+        return lines
+
+
+class _ToCopy(Destination[CopyTo]):
+    """Sends the rows to the client as COPY data. The options are checked before the statement runs."""
+
+    def __init__(self, session: Session, node: ast.Copy, table_columns: list[str] | None) -> None:
+        self._session = session
+        self._node = node
+        self._table_columns = table_columns
+
+    async def receive(self, execution: Execution) -> CopyTo:
+        session = self._session
+        output = execution.executable.output
+        if output is None:
+            raise FeatureNotSupportedError("COPY query must have a RETURNING clause")
+        names = [column.name for column in output]
+        encoding = session.context.settings.get("client_encoding")
+        layout = layout_of(self._node, encoding, names, self._table_columns or names)
+        copy = CopyTo(session, layout, output)
+        await copy.start(execution)
+        return copy

@@ -1,0 +1,93 @@
+"""The destinations of a statement's rows: a result, a portal or a cursor. COPY and EXPLAIN have their own."""
+
+from __future__ import annotations
+
+from txndb.sql.parse import ast
+from txndb.sql.session.api import Result, command_tag
+from txndb.sql.session.context import SessionContext
+from txndb.sql.session.execution import Destination, Execution
+from txndb.sql.session.guard import Guard
+from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.session.queries.portals import Portal
+from txndb.sql.session.streaming import StreamingResult
+from txndb.sql.types.context import USUAL_STYLES
+
+
+class ToResult(Destination[Result]):
+    """Returns the rows in a `Result`."""
+
+    def __init__(self, guard: Guard, *, streams: bool = False) -> None:
+        self.streams = streams
+        """Whether the caller accepts streamed results (`Result.rest`)."""
+        self.takes_arrow = False
+        """Whether it also accepts `ArrowRows` as the rows of a result."""
+        self._guard = guard
+
+    async def receive(self, execution: Execution) -> Result:
+        executable = execution.executable
+        if not (self.streams and executable.may_be_long and execution.may_stay_open):
+            count, rows = await execution.run(executable.run)
+            return Result(command_tag(executable.kind, count), execution.columns, rows)
+        execution.x.work.takes_arrow = self.takes_arrow and _sends_exact_text(execution.transactions.context)
+        stream = StreamingResult(execution, self._guard)
+        rest = stream if await stream.gather() else None
+        return Result(
+            command_tag(executable.kind, len(stream.first)), execution.columns, stream.first, rest=rest
+        )
+
+
+def _sends_exact_text(context: SessionContext) -> bool:
+    """Whether the text of values is in the usual style, so that it means to the client what Arrow would."""
+    return context.env.styles == USUAL_STYLES and context.parameters["client_encoding"] == "UTF8"
+
+
+class ToPortal(Destination[None]):
+    """Lets a portal read the rows as the client asks for them. `only_rows` is given if the client will ask once, for
+    that many, and the statement's transaction ends then."""
+
+    reads_on_demand = True
+
+    def __init__(self, portal: Portal, only_rows: int | None) -> None:
+        self._portal = portal
+        self._only_rows = only_rows
+
+    async def receive(self, execution: Execution) -> None:
+        portal = self._portal
+        executable = execution.executable
+        portal.block = execution.block
+        is_read_later = self._only_rows is None
+        if executable.may_write or (is_read_later and _would_delay_effects(execution)):
+            count, rows = await execution.run(executable.run)
+            portal.hold(Result(command_tag(executable.kind, count), execution.columns, rows))
+            return
+        portal.begin(execution.columns, execution.batches(), has_effects=executable.plan.has_effects)
+        if self._only_rows is None:
+            execution.keep_open()
+        else:
+            await portal.read(self._only_rows)
+
+
+class ToCursor(Destination[Cursor]):
+    """Returns the cursor of a DECLARE, positioned before the first row."""
+
+    reads_on_demand = True
+
+    def __init__(self, node: ast.DeclareCursor) -> None:
+        self._node = node
+
+    async def receive(self, execution: Execution) -> Cursor:
+        node = self._node
+        columns = execution.columns or ()
+        cursor = Cursor(
+            execution.block, execution.batches(), columns, scroll=bool(node.scroll), hold=node.hold
+        )
+        if execution.may_stay_open and not _would_delay_effects(execution):
+            execution.keep_open()
+        else:
+            await cursor.materialize()
+        return cursor
+
+
+def _would_delay_effects(execution: Execution) -> bool:
+    """Whether the statement has effects that need the end of its own transaction, which a reader may never reach."""
+    return execution.owns_block and execution.executable.plan.has_effects

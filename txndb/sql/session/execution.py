@@ -1,0 +1,151 @@
+"""One execution of a plan in a transaction: the steps that are the same wherever the statement comes from.
+
+Invariants:
+1. A statement that locks or writes is refused in a read-only transaction before it runs.
+2. A statement that reads a table which its transaction has altered locks all its reads (rule D11).
+3. A restart repeats the whole statement. It keeps the row locks, and undoes everything else that a savepoint would, as
+   well as notices and session-level advisory locks. No row leaves a statement that can still restart (rule K11).
+4. Each batch of rows, and their end, is checked against the catalog lease before it leaves (rule D1).
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Generic, TypeVar
+
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.read_committed import RestartStatementError, StatementView, read_committed_view
+from txndb.sql.session.api import ColumnInfo
+from txndb.sql.session.block import Block
+from txndb.sql.session.transactions import UNNAMED, Transactions
+
+T = TypeVar("T")
+Work = Callable[[ExecContext], Coroutine[Any, Any, T]]
+
+
+class Destination(ABC, Generic[T]):
+    """The place where a statement's rows go, like PostgreSQL's `DestReceiver`."""
+
+    executes = True
+    """Whether it runs the statement. EXPLAIN without ANALYZE does not."""
+    reads_on_demand = False
+    """Whether it may read even a short result after other statements have run."""
+
+    @abstractmethod
+    async def receive(self, execution: Execution) -> T:
+        """Take the statement's rows. This is called again if its transaction is retried."""
+
+
+class Execution:
+    """A statement that is ready to run."""
+
+    columns: tuple[ColumnInfo, ...] | None = None
+    """The result columns, as the client knows them."""
+    owns_block = False
+    """Whether the transaction exists for this statement alone, and ends when its destination returns."""
+    _ends_block = False
+
+    def __init__(
+        self,
+        transactions: Transactions,
+        block: Block,
+        executable: Executable,
+        x: ExecContext,
+        values: Sequence[Any],
+        *,
+        executes: bool = True,
+    ) -> None:
+        plan = executable.plan
+        if plan.locks and executes:  # A volatile function is refused only if it does write.
+            block.write_txn("SELECT FOR UPDATE" if plan.kind == "SELECT" else plan.kind)
+        if block.own_ddl and read_committed_view(x.view) and block.must_lock_reads(plan):
+            x.view = block.view
+        x.params = executable.parameters(values)
+        self.transactions = transactions
+        self.block = block
+        self.executable = executable
+        self.x = x
+        self._may_restart = plan.skips_locked or (plan.rechecks_rows and type(x.view) is StatementView)
+
+    def run(self, work: Work[T]) -> Coroutine[Any, Any, T]:
+        """Run the statement through `work`, such as `Executable.run`, and restart it as often as necessary."""
+        if not self._may_restart:
+            return work(self.x)
+        plan = self.executable.plan
+        if plan.calls or plan.has_effects or plan.changes:
+            return self._run_in_subtransaction(work)
+        return self._run_with_restarts(work, None)  # It locks all of its rows before it changes anything.
+
+    async def _run_in_subtransaction(self, work: Work[T]) -> T:
+        context = self.transactions.context
+        advisory_counts = context.locks.session_counts()
+
+        async def undo() -> None:
+            catalog = self.block.catalog
+            await self.transactions.rollback_to(self.block, UNNAMED)
+            await context.locks.restore_session_counts(advisory_counts)
+            if self.block.catalog is not catalog:  # A function has run DDL.
+                self.x.catalog = context.use_catalog(await self.block.current_catalog(), self.block)
+
+        with self.transactions.subtransaction(self.block):
+            return await self._run_with_restarts(work, undo)
+
+    async def _run_with_restarts(self, work: Work[T], undo: Callable[[], Awaitable[None]] | None) -> T:
+        notices = self.transactions.context.notices
+        notice_count = len(notices)
+        while True:
+            try:
+                return await work(self.x)
+            except RestartStatementError:
+                del notices[notice_count:]
+            if undo is not None:
+                await undo()
+            self.x.restart()
+            if isinstance(self.x.view, StatementView):
+                self.x.view.restart()
+
+    def keep_open(self) -> None:
+        """Let the destination read `batches` after it has returned. A snapshot of the statement's own then ends with
+        them. A read-write transaction of its own cannot stay open."""
+        if self.owns_block:
+            assert self.block.txn is None
+            self._ends_block = True
+            self.transactions.lend(self.block)
+
+    @property
+    def commits_at_once(self) -> bool:
+        """Whether the statement has a read-write transaction of its own, which commits when its destination returns."""
+        return self.owns_block and self.block.txn is not None
+
+    @property
+    def may_stay_open(self) -> bool:
+        """Whether the rows may be read on demand. A statement that may write always runs to its end."""
+        return not (self.executable.may_write or self.commits_at_once)
+
+    async def batches(self, *, to_the_end: bool = False) -> AsyncGenerator[Rows, None]:
+        """Yield the rows of the statement. `to_the_end` means that the caller takes all of them."""
+        block = self.block
+        stream: AsyncIterator[Rows]
+        if self._may_restart or self.executable.may_write:
+            stream = self._all_at_once()
+        else:
+            stream = self.executable.stream(self.x, to_the_end=to_the_end)
+        try:
+            async for batch in stream:
+                block.check_lease()
+                yield batch
+            block.check_lease()
+            if self._ends_block:
+                await block.end_snapshot()
+        finally:
+            if self._ends_block:
+                block.release()
+            if isinstance(stream, AsyncGenerator):
+                await stream.aclose()
+
+    async def _all_at_once(self) -> AsyncGenerator[Rows, None]:
+        _, rows = await self.run(self.executable.run)
+        yield rows

@@ -1,0 +1,36 @@
+"""Finds the tables that a transaction's uncommitted DDL has changed, for rule D11.
+
+In PostgreSQL, DDL locks its table at once. Here other transactions go on writing under the old definition until the DDL
+commits. A statement that copies or checks the table's rows in between must therefore lock what it reads.
+"""
+
+from __future__ import annotations
+
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.inheritance import hierarchy_of, table_of
+from txndb.sql.catalog.snapshot import Catalog
+
+
+def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
+    """Return the ids of the existing permanent tables that differ in `own`, and of their partitions and children."""
+    cache_key = "altered tables", committed.version
+    cached = own.derived.get(cache_key)
+    if isinstance(cached, frozenset):
+        return cached
+    committed = committed.tracking(None)
+    table_ids: set[int] = set()
+    for before, _ in own.changes_since(committed):
+        if isinstance(before, TableDesc) and not committed.is_temporary(before):
+            table_ids.update(table.id for table in hierarchy_of(committed, before))
+    altered = own.derived[cache_key] = frozenset(table_ids)
+    return altered
+
+
+def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
+    """Whether a foreign key is new, or refers to a table that has changed, such as by getting a partition."""
+    before = committed.descriptors.get(table.id)
+    if not isinstance(before, TableDesc) or all(key.id != foreign_key.id for key in before.foreign_keys):
+        return True
+    altered = altered_tables(committed, own)
+    own = own.tracking(None)
+    return any(parent.id in altered for parent in hierarchy_of(own, table_of(own, foreign_key.table_id)))
