@@ -27,6 +27,7 @@ DONE: dict[str, set[str]] = {
     "g2": {"insert", "read"},
     "locks": {"generate"},
     "long-fork": {"read", "write"},
+    "migrations": {"add", "maintain", "read"},
     "monotonic": {"add", "read"},
     "multi-register": {"txn"},
     "mutex": {"acquire", "release"},
@@ -130,6 +131,7 @@ WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
         _BROKEN,
         [*_one(0, "add", None, 1, 0), *_one(1, "add", None, 1, 0), *_one(1, "read", None, [1], 0)],
     ),
+    ("migrations", _BROKEN, [*_one(0, "add", 7, 7), *_one(0, "read", None, [])]),
     ("set", _BROKEN, [*_one(0, "add", 7, 7, 0), *_one(0, "read", None, [], 0)]),
     (
         "set-full",

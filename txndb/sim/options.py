@@ -65,7 +65,9 @@ BATCHES: Final = "batches"
 BATCHES_SHARE: Final = 0.12
 ANALYTICS: Final = "analytics"
 ANALYTICS_SHARE: Final = 0.05
-SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES, ANALYTICS)
+MIGRATIONS: Final = "migrations"
+MIGRATIONS_SHARE: Final = 0.06
+SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES, ANALYTICS, MIGRATIONS)
 """Workloads only a whole SQL database can run."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -291,6 +293,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         return BATCHES
     if sql and derive(seed, ANALYTICS).random() < ANALYTICS_SHARE:
         return ANALYTICS
+    if sql and derive(seed, MIGRATIONS).random() < MIGRATIONS_SHARE:
+        return MIGRATIONS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
@@ -489,7 +493,7 @@ def _draw_sql_kinds(rng: Random, workload: str, faults: list[str]) -> tuple[str,
 
 
 def _draw_race(rng: Random, workload: str) -> bool:
-    return rng.random() < 0.5 and workload != CHANGES_ITS_SCHEMA
+    return rng.random() < 0.5 and workload not in (CHANGES_ITS_SCHEMA, MIGRATIONS)
 
 
 def _draw_network(rng: Random, *, faulty: bool) -> NetworkOptions:

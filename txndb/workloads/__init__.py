@@ -18,6 +18,7 @@ from txndb.workloads.ddl import Ddl
 from txndb.workloads.g2 import G2
 from txndb.workloads.locks import Locks
 from txndb.workloads.longfork import LongFork
+from txndb.workloads.migrations import Migrations
 from txndb.workloads.monotonic import Monotonic
 from txndb.workloads.multiregister import MultiRegister
 from txndb.workloads.mutex import Mutex
@@ -43,6 +44,7 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "g2": G2,
     "locks": Locks,
     "long-fork": LongFork,
+    "migrations": Migrations,
     "monotonic": Monotonic,
     "multi-register": MultiRegister,
     "mutex": Mutex,
