@@ -214,7 +214,7 @@ def _channels(context: CatalogContext) -> list[tuple[str]]:
 
 def notification_functions() -> Iterator[CatalogFunction]:
     yield CatalogFunction(
-        "pg_notify", (TEXT, TEXT), VOID, _notify, strict=False, reads_catalog=False, uses_transaction=True
+        "pg_notify", (TEXT, TEXT), VOID, _notify, strict=False, reads_catalog=False, volatility="v"
     )
     yield CatalogFunction(
         "pg_listening_channels", (), TEXT, _channels, columns=((TEXT, "pg_listening_channels"),)
