@@ -129,6 +129,14 @@ class BindContext:
     """Whether the statement scans a system relation or calls a function that reads the catalog."""
     resolves_names = False
     """Whether it casts to regclass or a similar type, whose names are looked up while it runs."""
+    shares_snapshot = False
+    """Whether it calls a user's function that is not volatile, and may read any table at its snapshot."""
+    needs_own_transaction = False
+    """Whether it calls a built-in that could tell its transaction from a shared one (rule B4)."""
+    all_typed = False
+    """Whether a parameter whose type nothing determines is an error (42P18)."""
+    lifted_strings: frozenset[int] = frozenset()
+    """The indexes of the parameters that stand for string literals. Each use of one starts without a type."""
 
     def __init__(
         self,
@@ -151,10 +159,6 @@ class BindContext:
         """The extension whose function or operator the expression that is being bound has resolved to, if any."""
         self.absent_params = 0
         """Parameters `$1` up to this number are absent: the simple protocol has none. Lifted literals follow them."""
-        self.lifted_strings: frozenset[int] = frozenset()
-        """The indexes of the parameters that stand for string literals. Each use of one starts without a type."""
-        self.all_typed = False
-        """Whether a parameter whose type nothing determines is an error (42P18)."""
         self.outer_count = self._columns = 0
         self.ctes: list[dict[str, Cte]] = []
         self.unnamed: dict[int, tuple[Cte, list[dict[str, Cte]]]] = {}
@@ -163,8 +167,6 @@ class BindContext:
         """The ids of the relations and functions that the statement references."""
         self.scanned_tables: set[int] = set()
         """The ids of the tables that the statement reads, including their partitions and children."""
-        self.shares_snapshot = False
-        """Whether it calls a user's function that is not volatile, and may read any table at its snapshot."""
         self.wait_policies: set[str] = set()
         """The wait policies of its locking clauses."""
         self.variables: Any = None
@@ -175,8 +177,6 @@ class BindContext:
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.guard_subqueries`)."""
         self.has_effects = self.may_write = False
         """Whether it calls a volatile built-in such as nextval(), and whether it calls a volatile user function."""
-        self.needs_own_transaction = False
-        """Whether it calls a built-in that could tell its transaction from a shared one (rule B4)."""
         self.is_top = True
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[ModifyingCte] = []

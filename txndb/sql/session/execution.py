@@ -59,11 +59,12 @@ class Execution:
         executes: bool = True,
     ) -> None:
         plan = executable.plan
-        if plan.locks and executes:  # A volatile function is refused only if it does write.
+        # A volatile function is refused only if it does write.
+        if plan.locks and executes and (block.txn is None or block.writes_refused):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == "SELECT" else plan.kind)
         if block.own_ddl and read_committed_view(x.view) and block.must_lock_reads(plan):
             x.view = block.view
-        x.params = executable.parameters(values)
+        x.params = executable.parameters(values) if plan.outer_count else values
         self.transactions = transactions
         self.block = block
         self.executable = executable

@@ -13,6 +13,7 @@ The caller chooses only where the rows go (`execution.Destination`).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -69,10 +70,8 @@ class QueryRunner:
             node = self._planner.node(source)
             read_only = isinstance(node, ast.Query) and not node.locking
         if read_only or self._context.reads_only:
-            try:
+            with suppress(_NeedsWriteTransactionError):
                 return await self._transactions.autocommit(work, read_only=True)
-            except _NeedsWriteTransactionError:
-                pass
         return await self._transactions.autocommit(work)
 
     async def _run_in(

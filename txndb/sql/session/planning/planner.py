@@ -51,7 +51,10 @@ def columns_of(found: Executable) -> tuple[ColumnInfo, ...] | None:
 def check_described_columns(found: Executable, source: Source) -> tuple[ColumnInfo, ...] | None:
     """Return the result columns that were described to the client, or raise 0A000 if they have changed. This is checked
     before the statement runs, so that the client can prepare and run it again."""
-    columns, described = columns_of(found), source.described_columns
+    described = source.described_columns
+    if described is None and found.output is None:
+        return None
+    columns = found.infos or columns_of(found)
     if described is None or described is columns:
         return columns
     must_fit(columns, described)
