@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from txndb.errors import (
     FeatureNotSupportedError,
+    TxndbError,
     sql_error,
 )
 from txndb.sql import types
@@ -51,8 +52,14 @@ async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Resu
         query = ast.Query(body=body, pos=node.pos)
     # The query has no text of its own, so its syntax tree is the cache key.
     source = Source(repr(query), node=query)
-    copy = await session.runner.run(source, (), block, _ToCopy(session, node, table_columns))
-    return Result("COPY", copy=copy)
+    destination = _ToCopy(session, node, table_columns)
+    try:
+        await session.runner.run(source, (), block, destination)
+    except TxndbError as error:
+        if destination.copy is None:
+            raise
+        destination.copy.error = await session.transactions.failed(error)
+    return Result("COPY", copy=destination.copy)
 
 
 class CopyTo:
@@ -63,6 +70,8 @@ class CopyTo:
         self.column_count = len(output)
         self.then: Callable[[], Awaitable[None]] | None = None
         self.tag = "COPY 0"
+        self.error: TxndbError | None = None
+        """An error among the first rows. As in PostgreSQL, the client gets it after the COPY has begun."""
         self._guard = session.guard
         self._since_s = asyncio.get_running_loop().time()
         self._count = 0
@@ -89,6 +98,8 @@ class CopyTo:
 
     async def __aiter__(self) -> AsyncIterator[list[bytes]]:
         try:
+            if self.error is not None:
+                raise self.error
             while self._first:
                 yield self._first.popleft()
                 if self._may_be_cancelled:
@@ -113,15 +124,16 @@ class CopyTo:
         return lines
 
 
-class _ToCopy(Destination[CopyTo]):
+class _ToCopy(Destination[None]):
     """Sends the rows to the client as COPY data. The options are checked before the statement runs."""
 
     def __init__(self, session: Session, node: ast.Copy, table_columns: list[str] | None) -> None:
+        self.copy: CopyTo | None = None
         self._session = session
         self._node = node
         self._table_columns = table_columns
 
-    async def receive(self, execution: Execution) -> CopyTo:
+    async def receive(self, execution: Execution) -> None:
         session = self._session
         output = execution.executable.output
         if output is None:
@@ -129,6 +141,5 @@ class _ToCopy(Destination[CopyTo]):
         names = [column.name for column in output]
         encoding = session.context.settings.get("client_encoding")
         layout = layout_of(self._node, encoding, names, self._table_columns or names)
-        copy = CopyTo(session, layout, output)
-        await copy.start(execution)
-        return copy
+        self.copy = CopyTo(session, layout, output)
+        await self.copy.start(execution)

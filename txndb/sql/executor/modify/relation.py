@@ -45,9 +45,7 @@ class ResultRelation:
         self._unique += self.writer.unique
         self._arbiters: list[IndexCodec] = []
         self._exclusions: list[Exclusion] = []
-        self._updates_conflicts = False
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
-            self._updates_conflicts = plan.conflict.update
             named = plan.conflict.arbiters
             self._arbiters = [index for index in self._unique if not named or index.id in named]
             self._exclusions = [
@@ -122,14 +120,16 @@ class ResultRelation:
         await self.writer.replace(old, new, x, in_place=in_place)
         return new
 
-    async def lock_new_keys(self, rows: Rows, x: ExecContext) -> None:
+    async def lock_new_keys(self, rows: Rows, x: ExecContext, conflict: OnConflict | None) -> None:
         """Lock the unique keys that new rows will probably have in one request, so that no row waits for its own."""
         if len(rows) > 1 and self._unique:
             async for piece in in_turns(len(rows)):
-                await self._lock_unique_keys(rows[piece.start : piece.stop], self._unique, txn_of(x))
+                await self._lock_unique_keys(
+                    rows[piece.start : piece.stop], self._unique, txn_of(x), conflict
+                )
 
     async def _lock_unique_keys(
-        self, rows: Rows, indexes: Sequence[IndexCodec], txn: Txn
+        self, rows: Rows, indexes: Sequence[IndexCodec], txn: Txn, conflict: OnConflict | None
     ) -> dict[bytes, bytes | None]:
         """Lock and read the keys of new rows in unique indexes.
 
@@ -138,7 +138,7 @@ class ResultRelation:
         """
         keys = {key: index for row in rows for index, key in _keys(row, indexes) if len(key) <= KEY_BYTES_MAX}
         while True:
-            mark = txn.lock_mark() if self._updates_conflicts and txn.no_wound else None
+            mark = txn.lock_mark() if conflict is not None and conflict.updates and txn.no_wound else None
             values = dict(zip(keys, await txn.get(list(keys), Lock.EXCLUSIVE), strict=True))
             if mark is None:
                 return values
@@ -157,15 +157,15 @@ class ResultRelation:
         values = index.decode(entry)
         return self.codec.primary_key_of_values([values[slot] for slot in index.pk_slots])
 
-    async def find_conflict(self, row: Row, txn: Txn) -> Row | None:
+    async def find_conflict(self, row: Row, txn: Txn, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
         locks that row, and gets `row` in its place."""
-        values = await self._lock_unique_keys([row], self._arbiters, txn)
+        values = await self._lock_unique_keys([row], self._arbiters, txn, conflict)
         for index, key in _keys(row, self._arbiters):
             value = values.get(key)
             if value is None:
                 continue
-            if not self._updates_conflicts:
+            if not conflict.updates:
                 return row
             if not index.primary:
                 (value,) = await txn.get([self._row_key(index, value)], Lock.EXCLUSIVE)
@@ -182,14 +182,14 @@ class ResultRelation:
         Each returned row ends with whether it was updated."""
         txn = txn_of(x)
         codec = self.codec
-        await self._lock_unique_keys(rows, self._unique, txn)
+        await self._lock_unique_keys(rows, self._unique, txn, conflict)
         written: set[bytes] = set()
         results: Rows = []
         inserted: Rows = []
         old: Rows = []
         updated: Rows = []
         for row in rows:
-            existing = await self.find_conflict(row, txn)
+            existing = await self.find_conflict(row, txn, conflict)
             if existing is None:
                 for index, key in _keys(row, self._non_arbiters):
                     if await txn.get([key], Lock.EXCLUSIVE) != [None]:
@@ -223,6 +223,7 @@ class OnConflict:
 
     def __init__(self, clause: ConflictClause, width: int, params: int) -> None:
         self.assigned = [position for position, _ in clause.assignments]
+        self.updates = clause.update
         self._assign = self._applies = None
         if clause.update:
             self._assign = batch_assign(Codegen(clause.layout, params), clause.assignments, width)

@@ -111,10 +111,11 @@ class ModifyState:
         """Process a batch of the source of an INSERT or COPY."""
         x, router = self._x, self._dml.router
         if router is None:
-            await self._dml.target.lock_new_keys(rows, x)
+            await self._dml.target.lock_new_keys(rows, x, self._dml.conflict)
         else:
             for child, numbers in (await router.route_batch(rows, x))[0].items():
-                await child.lock_new_keys(await child.from_root([rows[at] for at in numbers], x), x)
+                child_rows = await child.from_root([rows[at] for at in numbers], x)
+                await child.lock_new_keys(child_rows, x, self._dml.conflict)
         for at, row in enumerate(rows):
             await x.yield_to_loop(ROW_WORK)
             try:
@@ -165,7 +166,7 @@ class ModifyState:
         if new is None:
             return
         relation = state.relation
-        if conflict is None or (existing := await relation.find_conflict(new, txn_of(x))) is None:
+        if conflict is None or (existing := await relation.find_conflict(new, txn_of(x), conflict)) is None:
             await state.insert(new, x)
             self._finish_row("INSERT", None, (*relation.to_root(new), False))
         elif conflict.assigned:
