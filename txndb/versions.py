@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.9.1"
+RELEASE: Final = "0.10.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 9
+BINARY_VERSION: Final = 10
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -109,3 +109,6 @@ class Since:
     """The keys of an index may begin with a bucket."""
     JOBS: Final = 9
     """Jobs and schedules have records, their protected timestamps do not expire, and backups may have format 2."""
+
+    COLLATION_FINGERPRINTS: Final = 10
+    """An index records the ICU library that made its keys, and nodes compare their libraries."""

@@ -12,9 +12,18 @@ import txndb
 from txndb.errors import StoreError
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
-from txndb.versions import BINARY_VERSION
+from txndb.versions import BINARY_VERSION, Since
 
-RELEASES = {1: "10eb2f9", 3: "981752a", 4: "23efe29", 5: "603c21b", 6: "c01c7b5", 7: "8ba707d", 8: "acdc7a5b"}
+RELEASES = {
+    1: "10eb2f9",
+    3: "981752a",
+    4: "23efe29",
+    5: "603c21b",
+    6: "c01c7b5",
+    7: "8ba707d",
+    8: "acdc7a5b",
+    9: "4d5801f6",
+}
 """The commit of each released cluster version."""
 
 DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));
@@ -103,6 +112,8 @@ def test_up_and_back(old, version, tmp_path):
             assert conn.execute("SELECT v FROM t WHERE v::citext = 'A' LIMIT 1").fetchall() == [("a",)]
             if version >= 3:
                 conn.execute(DEFINITIONS)
+            if version >= Since.COLLATIONS:
+                conn.execute('CREATE INDEX ON parent ((name::text) COLLATE "en-x-icu")')
         use_definitions(nodes.values() if version >= 3 else ())
         roll((2, 3), None)
         roll((3, 2, 1), old)

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.machines import count_machines
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
@@ -26,6 +27,12 @@ _OVER: Final = {
     "quorum": "all ranges have a quorum",
     "replicas": "all ranges have their replicas",
     "clock": "the clock is within the cluster's bound",
+    "collations": "all indexes match the collations of this node",
+    "icu": "no node is known to have other collations",
+}
+_WARNINGS: Final = {
+    "collations": "indexes were built with the collations of another ICU library, and need REINDEX",
+    "icu": "the nodes have different ICU libraries, so their collations differ",
 }
 
 
@@ -37,7 +44,10 @@ def _named(ranges: Sequence[RangeDescriptor]) -> str:
 class Health:
     """Monitors the cluster from one node. `silent_since_us` has the members that do not answer."""
 
-    def __init__(self, node: NodeRole, silent_since_us: Mapping[NodeId, int]) -> None:
+    def __init__(
+        self, node: NodeRole, silent_since_us: Mapping[NodeId, int], collations: CollationMonitor
+    ) -> None:
+        self._collations = collations
         self._node = node
         self._silent_since_us = silent_since_us
         self._connected_us: dict[NodeId, int] = {}
@@ -92,7 +102,14 @@ class Health:
             return "the catalog's range has no quorum"
         if not self._node.clock.within_bound():
             return "the clock is not within the cluster's bound"
+        if self._collations.has_better_peer():
+            return _WARNINGS["collations"]
         return "" if self._node.store.has_room else "the disk is full"
+
+    def warnings(self) -> list[str]:
+        """Return the problems that need an operator although the node serves. They name no objects, because the health
+        check needs no login."""
+        return [_WARNINGS[name] for name in self._collations.troubles()]
 
     def _has_lost_catalog(self) -> bool:
         return any(one.start < TABLES for one in self.ranges()[0])
@@ -128,7 +145,7 @@ class Health:
         away = ", ".join(
             f"node {m.node} ({m.address})" for m in self._node.all_members() if m.node not in present
         )
-        found = {}
+        found = self._collations.troubles()
         if away:
             found["members"] = f"{'no answer from' if self.started else 'starting: waiting for'} {away}"
         if stopped:
@@ -155,6 +172,7 @@ class Health:
             "txndb_members_away": len({one.node for one in node.all_members()} - self.present()),
             "txndb_ranges_without_quorum": len(stopped),
             "txndb_ranges_short_of_replicas": len(short),
+            "txndb_indexes_outdated": self._collations.outdated_count,
             "txndb_disk_free_bytes": node.store.free_bytes,
             "txndb_clock_trusted": node.clock.within_bound(),
             "txndb_clock_error_seconds": node.env.time.error_us() / 1e6,

@@ -128,7 +128,7 @@ class Node:
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.background_tasks = BackgroundTasks(self, self.placement)
         self.split_queue = self.background_tasks.split_queue
-        self.health = Health(self, self.background_tasks.silent_since_us)
+        self.health = Health(self, self.background_tasks.silent_since_us, self.sql.collations)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._counter = 0

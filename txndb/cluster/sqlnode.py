@@ -7,6 +7,7 @@ from functools import partial
 
 from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
+from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.notifier import Notifier
@@ -24,6 +25,7 @@ from txndb.ids import NodeId
 from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.buckets import bucket_starts
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.legacy import load_resolved
@@ -39,7 +41,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.startup import migrate_definitions, open_session
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.system import system_schemas
-from txndb.txn.api import Lock, ProgramCompiler, Txn
+from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
 from txndb.versions import Since
@@ -62,7 +64,7 @@ class SqlNode:
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
         rand, time = node.env.rand, node.env.time
         virtual = system_schemas()
-        self.leases = NodeLeases(node, partial(load_resolved, virtual))
+        self.leases = NodeLeases(node, self._load_catalog)
         self.services = SqlServices(
             node,
             self.leases,
@@ -89,6 +91,12 @@ class SqlNode:
         self.services.statements.log = node.env.event
         self.statistics = StatisticsPeers(node, self.services, self._detector)
         self.activity_collector = ActivityCollector(node, self.services.sessions)
+        self.collations = CollationMonitor(node, self.services)
+
+    async def _load_catalog(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
+        catalog = await load_resolved(self.services.virtual, view, version, known)
+        self.collations.on_catalog(catalog)
+        return catalog
 
     async def start(self) -> None:
         """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.
@@ -121,7 +129,13 @@ class SqlNode:
 
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
-        return await open_session(self.services, user, database, options)
+        session = await open_session(self.services, user, database, options)
+        try:
+            await self.collations.before_session()
+        except BaseException:
+            await session.close()
+            raise
+        return session
 
     async def find_login(self, user: str) -> Login | None:
         """Return the login attributes of a role, or None if it does not exist."""
@@ -212,3 +226,4 @@ class SqlNode:
             self.statistics.on_time()
             self.columnar.on_time()
             self.adopter.on_time()
+            self.collations.on_time()

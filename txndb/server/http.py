@@ -66,6 +66,7 @@ class HttpSource:
         self.serving = serving
         self.status = status
         self.metrics = metrics
+        self.warnings: Callable[[], list[str]] = list
         self.metrics_by_node: Callable[[], Awaitable[dict[NodeId, dict[str, float]]]] | None = None
         """On a machine with several processes, this replaces `metrics`."""
 
@@ -115,7 +116,9 @@ def make_app(source: HttpSource, local: bool = True) -> Starlette:
 
     async def healthz(_: Request) -> Response:
         why = source.trouble() if source.serving() else "the node starts or stops"
-        return PlainTextResponse(f"not serving: {why}\n", 503) if why else PlainTextResponse("ok\n")
+        if why:
+            return PlainTextResponse(f"not serving: {why}\n", 503)
+        return PlainTextResponse("".join(f"warning: {text}\n" for text in source.warnings()) or "ok\n")
 
     async def metrics(_: Request) -> Response:
         registry = CollectorRegistry()

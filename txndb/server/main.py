@@ -287,6 +287,7 @@ class NodeProcess:
 
         console = Console(node, LAST_LINES, all_metrics)
         source = HttpSource(lambda: self.serving, node.status, metrics, node.health.why_not_serving, console)
+        source.warnings = node.health.warnings
         if self._parent is not None and self._pg is not None:
             siblings = Siblings(node, self._pg, all_metrics)
             source.trouble, source.metrics_by_node = siblings.why_not_serving, siblings.metrics

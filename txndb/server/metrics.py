@@ -7,6 +7,7 @@ from typing import Final
 BY_SUBJECT: Final = {
     "Health": {
         "txndb_serving": "1 while /healthz answers 200.",
+        "txndb_indexes_outdated": "Indexes that this node cannot use, because another ICU library made their keys.",
         "txndb_members_away": "Members that do not answer this node.",
         "txndb_members_dead": "Members that have been silent for node_dead_after and are not decommissioned.",
         "txndb_ranges_without_quorum": "Ranges that cannot serve, as seen from this node.",

@@ -58,18 +58,27 @@ async def open_session(
 async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) -> Session:
     """Open the session in which a node runs an adopted job. Privileges were checked when the job was created, so root
     stands in for a role that has been dropped since, and any database for a dropped one."""
+    return await open_maintenance_session(
+        services, f"job {job_id}", owner.role_id, owner.database_id, owner.search_path
+    )
+
+
+async def open_maintenance_session(
+    services: SqlServices, name: str, role_id: int = ROOT_ROLE_ID, database_id: int = 0, search_path: str = ""
+) -> Session:
+    """Open a session for the node's own work, to which no login restrictions and no timeouts apply."""
     with reading(services, None) as block:
         catalog = (await block.tracking_catalog()).tracking(None)
     role, database = (
-        catalog.by_id(owner.role_id) or catalog.by_id(ROOT_ROLE_ID),
-        catalog.by_id(owner.database_id),
+        catalog.by_id(role_id) or catalog.by_id(ROOT_ROLE_ID),
+        catalog.by_id(database_id),
     )
     assert isinstance(role, RoleDesc)
     if not isinstance(database, DatabaseDesc):
         database = catalog.databases()[0]
     options = dict.fromkeys(("statement_timeout", "transaction_timeout", "lock_timeout"), "0")
     options["default_transaction_read_only"] = "off"
-    options |= {"application_name": f"job {job_id}", "search_path": owner.search_path}
+    options |= {"application_name": name, "search_path": search_path}
     return _new_session(services, catalog, role, database, options)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.other_icu import change_finnish_keys
 from tests.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import RetryError
 from txndb.sql.executor.table import table_codec
@@ -44,17 +45,49 @@ def test_an_index_of_another_version_is_refused_until_it_is_rebuilt(monkeypatch,
         )
         await session.execute("CREATE INDEX ON t (lower(s))")
         await session.execute("INSERT INTO t VALUES (1, 'a'), (2, 'B')")
-        collator = icu.collator("fi")
-        old_key = collator.key
-        monkeypatch.setattr(collator, "version", "999.1")
-        monkeypatch.setattr(collator, "key", lambda text: b"\x07" + old_key(text))
+        change_finnish_keys(monkeypatch)
         await session.execute("COMMENT ON TABLE t IS 'a restart would drop its plans too'")
-        for statement in ("SELECT k FROM t WHERE s = 'a'", "INSERT INTO t VALUES (3, 'a')", "DELETE FROM t"):
+        assert await rows(session, "SELECT k FROM t WHERE s = $1", "a") == [(1,)]
+        assert await rows(session, "SELECT * FROM t ORDER BY s DESC") == [(2, "B"), (1, "a")]
+        assert await rows(session, "SELECT min(s), count(*) FROM t JOIN t u USING (s)") == [("a", 2)]
+        assert (await error_of(session, "REINDEX TABLE CONCURRENTLY t")).code == "0A000"
+        for statement in ("INSERT INTO t VALUES (3, 'a')", "DELETE FROM t"):
             assert (await error_of(session, statement)).code == "55000"
         await session.execute("REINDEX TABLE t")
         assert await rows(session, "SELECT k FROM t WHERE s = 'a'") == [(1,)]
         assert await rows(session, "SELECT k FROM t WHERE lower(s) = 'b'") == [(2,)]
         assert (await error_of(session, "INSERT INTO t VALUES (3, 'a')")).code == "23505"
+
+    run_async(run())
+
+
+def test_the_owner_of_a_database_repairs_all_its_tables(monkeypatch):
+    async def run():
+        db = Database()
+        session = await db.session()
+        for statement in (
+            "CREATE USER ann",
+            "CREATE SCHEMA other",
+            'CREATE TABLE p (s text COLLATE "fi-x-icu" PRIMARY KEY) PARTITION BY LIST (s)',
+            "CREATE INDEX ON p (lower(s))",
+            "CREATE TABLE other.a PARTITION OF p FOR VALUES IN ('a')",
+            "INSERT INTO p VALUES ('a')",
+        ):
+            await session.execute(statement)
+        change_finnish_keys(monkeypatch)
+        await session.execute("COMMENT ON TABLE other.a IS 'a restart would drop its plans too'")
+        await session.execute("REINDEX SCHEMA public")
+        assert (await error_of(session, "INSERT INTO other.a VALUES ('a')")).code == "55000"
+        ann = await db.session(user="ann")
+        for statement in ("REINDEX DATABASE defaultdb", "REINDEX SCHEMA other"):
+            assert (await error_of(ann, statement)).code == "42501"
+        await session.execute("ALTER DATABASE defaultdb OWNER TO ann")
+        await ann.execute("REINDEX DATABASE defaultdb")
+        await session.execute('CREATE TABLE b (s text COLLATE "fi-x-icu" NOT NULL)')
+        await session.execute("INSERT INTO b VALUES ('b')")
+        await session.execute("ALTER TABLE p ATTACH PARTITION b DEFAULT")
+        for text in "ab":
+            assert (await error_of(session, f"INSERT INTO p VALUES ('{text}')")).code == "23505"
 
     run_async(run())
 

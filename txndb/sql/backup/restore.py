@@ -16,6 +16,7 @@ from txndb.errors import sql_error
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Index, Manifest, decode_page
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
+from txndb.sql.catalog.key_versions import needs_key_check, with_local_keys_rejected
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import (
@@ -28,6 +29,7 @@ from txndb.sql.catalog.store import (
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.legacy import resolve_catalog, store_changes
+from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.storage.history import Version
 
 PAGES_SENT: Final = 4
@@ -103,6 +105,9 @@ class Restore:
             if (counter := self._system.get(sequence_key(one.id))) is not None:
                 c.txn.put(sequence_key(ids[one.id]), counter)
         c.apply([_with_min_rowid(renumbered(one, lambda i: ids.get(i, i)), min_rowid) for one in made])
+        for _, restored in c.catalog.changes_since(before):
+            if isinstance(restored, TableDesc):
+                await _check_collated_keys(c, restored)
         store_changes(c, before)
 
     async def _advance_rowid_counter(self, c: DdlContext) -> int:
@@ -163,6 +168,14 @@ def _moved_rows(then: _AsOf, page: bytes, old: Index, new: Index) -> Writes:
     cut, prefix = len(index_prefix(*old)), index_prefix(*new)
     # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
     return [(prefix + key[cut:], value) for key, value in then.of(decode_page(page)) if len(key) > cut]
+
+
+async def _check_collated_keys(c: DdlContext, table: TableDesc) -> None:
+    """Check a sample of each index whose backup does not say which ICU library made its keys."""
+    for index in table.all_indexes:
+        if needs_key_check(table, index) and not await StoredKeys(table, index).sample_matches(c.txn):
+            table = table.with_index(with_local_keys_rejected(table, index))
+            c.apply([table])
 
 
 def _with_min_rowid(one: Descriptor, min_rowid: int) -> Descriptor:

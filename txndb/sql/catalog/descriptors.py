@@ -24,7 +24,6 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
-from txndb.sql.types import icu
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
@@ -212,11 +211,15 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a partition's child index, the `stable_id` of the parent index."""
     recorded: Recorded = ()
     collation_versions: tuple[str, ...] = ()
-    """The result of `collation_versions` when the index was built. Under other versions its keys are out of order."""
+    """The versions of the ICU collators that made the keys (`key_versions`)."""
     centroids: tuple[bytes, ...] = ()
     """For a vector index, the centroid of each list."""
     buckets: int = 0
     """The number of buckets if the index is hash-sharded (`encoding.keys`). `recorded` shows it as `bucket_count`."""
+    collation_fingerprint: str = ""
+    """Identifies the ICU library that made all the keys, if that is known."""
+    rejected_fingerprints: tuple[str, ...] = ()
+    """The fingerprints of the libraries that were found to make other keys than the stored ones."""
 
     def spans_buckets(self, known: int) -> bool:
         """Whether entries with given values in this many leading columns may lie in any bucket."""
@@ -485,18 +488,6 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
             if column.position == position:
                 return column
         raise KeyError(position)
-
-
-def collation_versions(table: TableDesc, index: IndexDesc) -> tuple[str, ...]:
-    """Return this node's versions of the ICU collations in the keys of an index, which end with the primary key."""
-    positions = {*index.columns, *table.primary.columns}
-    locales = {c.collation.locale for c in table.columns if c.collation and c.position in positions} - {""}
-    return tuple(icu.collator(locale).version for locale in sorted(locales))
-
-
-def has_outdated_keys(table: TableDesc, index: IndexDesc) -> bool:
-    """Whether another version of ICU has made the keys of an index. It can then only be rebuilt."""
-    return index.collation_versions not in ((), collation_versions(table, index))
 
 
 class SequenceDesc(_InSchema, frozen=True, tag="sequence"):

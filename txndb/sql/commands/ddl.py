@@ -6,12 +6,15 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
 from txndb.sql.commands.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
+from txndb.sql.ddl.indexes import tables_to_reindex
 from txndb.sql.ddl.spans import span_of, split_keys
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.jobs.records import JobType
@@ -34,6 +37,8 @@ async def run_ddl_statement(
         if node.persistence == "TEMPORARY" and node.on_commit in ("DROP", "DELETE ROWS"):
             session.temporary.on_commit[node.name.name] = node.on_commit
             session.transactions.before_commit = session.temporary.before_commit
+    if isinstance(node, ast.Reindex) and node.is_for_many_tables and not node.table_id:
+        return await _reindex_each_table(session, node, source)
     if block is not None:
         return Result((await _ddl_in(session, node, source, block, params)).tag)
     # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
@@ -46,6 +51,17 @@ async def run_ddl_statement(
     if outcome.unbuilt:
         await build_indexes(session, None, IndexBuildDetails(outcome.unbuilt), wait_us)
     return Result(outcome.tag)
+
+
+async def _reindex_each_table(session: Session, node: ast.Reindex, source: Source) -> Result:
+    """Run REINDEX SCHEMA or DATABASE. As in PostgreSQL, each table has its own transaction."""
+
+    async def list_tables(block: Block) -> list[int]:
+        return tables_to_reindex(await ddl_context(session, block, "REINDEX"), node)
+
+    for table_id in await session.transactions.autocommit(list_tables):
+        await run_ddl_statement(session, replace(node, table_id=table_id), source, (), None)
+    return Result("REINDEX")
 
 
 async def _build_as_job(session: Session, node: ast.Statement, source: Source, wait_us: int) -> Result:

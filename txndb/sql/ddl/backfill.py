@@ -22,6 +22,7 @@ from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
+from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.store import garbage_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import (
@@ -281,6 +282,7 @@ class NewEntries:
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     """Write the entries of `index` for all rows of the table."""
+    index = without_key_version(index)  # It may be a copy of a partitioned table's index.
     table = replace(table, indexes=(index,))
     codec = TableCodec(table)
     entries, complete = NewEntries(codec, codec.secondary), computing_virtual(c, table, [index])

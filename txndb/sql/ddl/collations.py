@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.collations import find_collation, user_collation
 from txndb.sql.binder.scope import must_be_here, target_schema_id
-from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc, collation_versions
+from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc
+from txndb.sql.catalog.key_versions import with_local_key_version
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
@@ -141,7 +142,5 @@ def record_collation_versions(c: DdlContext, before: Catalog) -> None:
             known = {index.id for index in old.all_indexes} if isinstance(old, TableDesc) else ()
             for index in table.all_indexes:
                 if index.id not in known:
-                    table = table.with_index(
-                        replace(index, collation_versions=collation_versions(table, index))
-                    )
+                    table = table.with_index(with_local_key_version(table, index, c.kv.version_in_use))
             c.apply([table])

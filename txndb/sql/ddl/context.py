@@ -27,6 +27,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
 )
 from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import IdAllocator, garbage_key, write_changes
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
@@ -118,7 +119,7 @@ class DdlContext:
         """Return the table with new ids for all its indexes, which are therefore empty."""
         first = await self.new_ids(len(table.all_indexes))
         primary, *others = (
-            replace(index, id=first + at, collation_versions=()) for at, index in enumerate(table.all_indexes)
+            replace(without_key_version(index), id=first + at) for at, index in enumerate(table.all_indexes)
         )
         return replace(table, primary=primary, indexes=tuple(others))
 

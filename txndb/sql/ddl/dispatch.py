@@ -92,6 +92,10 @@ def _owner_of(kind: str, field: str = "name") -> Callable[[DdlContext, Any], Non
     return lambda c, node: must_own(c, kind, getattr(node, field))
 
 
+def _may_reindex(c: DdlContext, node: ast.Reindex) -> None:
+    must_own(c, node.kind if node.is_for_many_tables else "TABLE", node.name)
+
+
 STATEMENTS: Final = _by_syntax(
     DdlStatement(ast.CreateTable, create_table_with_exclusions, "CREATE TABLE"),
     DdlStatement(CreateAggregate, create_aggregate),
@@ -99,7 +103,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(ChangeStatistics, change_statistics),
     DdlStatement(CreateCollation, collations.create_collation),
     DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of("COLLATION")),
-    DdlStatement(ast.Reindex, indexes.reindex, check=_owner_of("TABLE")),
+    DdlStatement(ast.Reindex, indexes.reindex, check=_may_reindex),
     DdlStatement(ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of("TABLE", "table")),
     DdlStatement(
         ast.CreateDatabase, databases.create_database, "CREATE DATABASE", check=privileges.check_createdb
@@ -181,6 +185,8 @@ async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> N
 
 def _maintained(c: DdlContext, node: ast.Statement) -> object:
     """Return the table whose definitions the statement evaluates as its owner, if there is one."""
+    if isinstance(node, ast.Reindex) and node.is_for_many_tables:
+        return c.catalog.by_id(node.table_id)
     if isinstance(node, ast.CreateIndex | ast.Reindex | ast.Refresh):
         return must_own_named(
             c.catalog, c.info, node.table if isinstance(node, ast.CreateIndex) else node.name

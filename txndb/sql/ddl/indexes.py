@@ -15,9 +15,9 @@ from txndb.sql.catalog.descriptors import (
     IndexDesc,
     TableDesc,
     column_type,
-    has_outdated_keys,
 )
 from txndb.sql.catalog.inheritance import children_of
+from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.centroids import with_centroids
 from txndb.sql.ddl.context import DdlContext
@@ -26,6 +26,7 @@ from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, computing
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
+from txndb.sql.ddl.privileges import must_own
 from txndb.sql.executor.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
@@ -74,8 +75,8 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     """Return an index's definition in a form that does not depend on the positions of its hidden columns."""
     names = [table.column_at(p).name for p in index.inputs]
-    index = replace(index, centroids=())
-    return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="", collation_versions=())
+    index = replace(without_key_version(index), centroids=())
+    return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="")
 
 
 def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
@@ -187,10 +188,34 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
     )
 
 
+def tables_to_reindex(c: DdlContext, node: ast.Reindex) -> list[int]:
+    """Return the ids of the tables that REINDEX SCHEMA or DATABASE covers. The user need not own each of them."""
+    tables = c.catalog.tables(c.info.database_id)
+    if node.kind == "SCHEMA":
+        schema_id = c.find_schema(node.name.name).id
+        tables = [table for table in tables if table.schema_id == schema_id]
+    elif node.name.name != c.info.database:
+        raise FeatureNotSupportedError("can only reindex the currently open database")
+    must_own(c, node.kind, node.name)
+    temporary = c.catalog.schema(c.info.temporary, c.info.database_id)
+    return [
+        table.id
+        for table in tables
+        if not table.strategy
+        and (not c.catalog.is_temporary(table) or (temporary and table.schema_id == temporary.id))
+    ]
+
+
 async def reindex(c: DdlContext, node: ast.Reindex) -> str:
     """Rebuild secondary indexes from the rows of the primary index. CONCURRENTLY finishes invalid indexes and skips the
     others, because they have no dead space to reclaim."""
-    if node.kind == "TABLE":
+    if node.is_for_many_tables:
+        listed = c.catalog.by_id(node.table_id)
+        if not isinstance(listed, TableDesc):  # It was dropped after the statement began.
+            return "REINDEX"
+        table = listed
+        chosen = tuple(index for index in table.indexes if index.valid or has_outdated_keys(table, index))
+    elif node.kind == "TABLE":
         table = find_table(c.catalog, c.info, node.name)
         chosen = table.indexes
     else:
@@ -212,6 +237,11 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
             )
         return
     if node.concurrently:
+        if any(has_outdated_keys(table, index) for index in (table.primary, *chosen)):
+            raise FeatureNotSupportedError(
+                f'indexes of table "{table.name}" cannot be rebuilt concurrently for another version of a collation',
+                hint="Run REINDEX without CONCURRENTLY.",
+            )
         c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
         return
     c.check_no_pending_checks(table, "REINDEX")
@@ -243,7 +273,7 @@ async def _rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[Ind
         table = await rewrite_with_values(c, table, table, stored)
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
-        made = replace(index, id=await c.new_ids(1), valid=True, collation_versions=())
+        made = replace(without_key_version(index), id=await c.new_ids(1), valid=True)
         made = await with_centroids(c, table, made)
         await backfill_index(c, table, made)
         c.discard(table, index)

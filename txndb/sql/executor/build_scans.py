@@ -47,7 +47,7 @@ class ScanBuilder:
     def __init__(self, table: TableCodec, node: ph.IndexScan, param_count: int) -> None:
         self.table, self.node, self.param_count = table, node, param_count
         self.index = table.index_codec(node.index.id)
-        if self.index.is_outdated:
+        if self.index.is_outdated and (node.ordering or not self.index.primary):
             self.index.refuse_outdated()
         self.fetches = not (node.covering or self.index.primary)
 

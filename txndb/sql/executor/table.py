@@ -27,7 +27,8 @@ from txndb.encoding.keys import (
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
 from txndb.errors import sql_error
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type, has_outdated_keys
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
+from txndb.sql.catalog.key_versions import has_outdated_keys
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
 from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
@@ -108,8 +109,8 @@ class IndexCodec:
         raise sql_error(
             "55000",
             f'index "{self.index.name}" was built with another version of its collation',
-            detail=f"It was built with version {', '.join(self.index.collation_versions)} of ICU's rules.",
-            hint="Give all nodes the same version of ICU, and then run REINDEX TABLE.",
+            detail=f"Its keys were made by {self.index.collation_fingerprint or 'another ICU library'}.",
+            hint="Give all nodes the same version of ICU, and then run REINDEX DATABASE.",
         )
 
     def encoder(self, count: int) -> Callable[[Sequence[Any]], bytes]:

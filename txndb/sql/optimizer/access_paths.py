@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.key_versions import has_outdated_keys
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.conditions import may_fail
 from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted
@@ -57,14 +58,20 @@ class AccessPaths:
         self._indexes = [
             index
             for index in (scan.table.primary, *scan.table.indexes)
-            if index.finds_by_key and is_implied(scan, index, self._filters)
+            if index.finds_by_key
+            and is_implied(scan, index, self._filters)
+            and not has_outdated_keys(scan.table, index)
         ]
         self._matches = list(self._all_matches(self._restrictions))
-        if self._matches[0].used and context.penalty("indexscan"):
+        if not self._indexes or (self._matches[0].used and context.penalty("indexscan")):
             self._matches.append(IndexMatch(scan.table.primary, Bounds(), [], 1.0))
 
     def best(self, wanted: Wanted = ALL_ROWS) -> IndexScan:
         """Return the cheapest path that provides some of the wanted order or, if there is none, the cheapest of all."""
+        if (
+            not self._indexes
+        ):  # The primary index is outdated, so it can only be read whole, and has no known order.
+            return self._path(self._matches[0], self._filters, self._rows, ALL_ROWS)
         paths = [
             self._path(match, self._filters, self._rows, wanted) for match in self._single or self._matches
         ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from txndb.sql.catalog.key_versions import has_outdated_keys
 from txndb.sql.optimizer.conditions import as_column, equal_sides, join_pair
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Expr, columns_of, conjuncts
@@ -35,7 +36,11 @@ def unique_keys(scan: lo.Scan) -> list[set[int]]:
         return []
     columns = by_position(scan)
     indexes = (index for index in scan.table.indexes if index.unique and index.valid and index.where < 0)
-    return [{columns[position].id for position in index.columns} for index in (scan.table.primary, *indexes)]
+    return [
+        {columns[position].id for position in index.columns}
+        for index in (scan.table.primary, *indexes)
+        if not has_outdated_keys(scan.table, index)
+    ]
 
 
 def is_unique(node: lo.Logical, ids: Collection[int]) -> bool:

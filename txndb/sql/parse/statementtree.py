@@ -145,11 +145,17 @@ class CreateIndex(Statement, frozen=True, eq=False):
 
 
 class Reindex(Statement, frozen=True, eq=False):
-    """REINDEX. `kind` is "INDEX" or "TABLE"."""
+    """REINDEX. `kind` is "INDEX", "TABLE", "SCHEMA" or "DATABASE"."""
 
     kind: str
     name: Name
     concurrently: bool = False
+    table_id: int = 0
+    """A schema or database is reindexed by one copy of the statement for each table, which this identifies."""
+
+    @property
+    def is_for_many_tables(self) -> bool:
+        return self.kind in ("SCHEMA", "DATABASE")
 
 
 class AlterSettings(Statement, frozen=True, eq=False):

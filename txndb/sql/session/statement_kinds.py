@@ -30,6 +30,8 @@ def runs_alone(node: ast.Statement) -> str:
             return "DROP INDEX CONCURRENTLY"
         case ast.Reindex(concurrently=True):
             return "REINDEX CONCURRENTLY"
+        case ast.Reindex(is_for_many_tables=True):
+            return f"REINDEX {node.kind}"
         case BackupStatement(verb="BACKUP" | "RESTORE"):
             return node.verb
         case ControlJob():

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import ctypes
 import ctypes.util
+import hashlib
 import weakref
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import cache, cached_property, lru_cache
 from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 
 _SUFFIXES: Final = ("", *(f"_{major}" for major in range(54, 200)))
 """ICU appends its major version to the names of its functions, except on macOS."""
+_SEQUENCES: Final = (
+    "aa Aa ae ch Ch cs dz dzs gy ij lj ll ly ng nj ny oe rr ss sz th ty ue zs a\u0308 2 10 007"
+)
+"""Sequences of characters that some collations treat as a unit."""
 _POINTER: Final = ctypes.c_void_p
 _INT: Final = ctypes.c_int32
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
+    "u_getVersion": (None, ctypes.c_char_p),
     "ucol_open": (_POINTER, ctypes.c_char_p, ctypes.POINTER(_INT)),
     "ucol_close": (None, _POINTER),
     "ucol_getSortKey": (_INT, _POINTER, ctypes.c_char_p, _INT, ctypes.c_char_p, _INT),
@@ -52,8 +58,19 @@ def locales() -> frozenset[str]:
     return frozenset(["und", *(name.replace("_", "-") for name in names)])
 
 
+def _read_version(function: str, *arguments: object) -> str:
+    version = ctypes.create_string_buffer(4)
+    _functions()[function](*arguments, version)
+    return ".".join(map(str, version.raw[:2] + version.raw[2:].rstrip(b"\0")))
+
+
+def library_fingerprint() -> str:
+    """Identify this node's library by its root collation, from which all others are derived."""
+    return collator("und").fingerprint if is_installed() else "no ICU library"
+
+
 class Collator:
-    """The order of one locale. Keys can be compared only if their collators have the same `version`."""
+    """The order of one locale. Keys can be compared only if their collators have the same `fingerprint`."""
 
     def __init__(self, locale: str) -> None:
         if not (icu := _functions()):
@@ -67,8 +84,18 @@ class Collator:
             raise sql_error("22023", f'could not open collator for locale "{locale}"')
         weakref.finalize(self, icu["ucol_close"], self._handle).atexit = False
         self._get_key = icu["ucol_getSortKey"]
-        icu["ucol_getVersion"](self._handle, version := ctypes.create_string_buffer(4))
-        self.version = ".".join(map(str, version.raw[:2] + version.raw[2:].rstrip(b"\0")))
+        self.version = _read_version("ucol_getVersion", self._handle)
+        """The version that PostgreSQL shows. It does not identify the keys: ICU 72 and 73 report the same."""
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """The library's version and a hash of real keys. Indexes store it, so its definition must never change."""
+        code_points = (*range(1, 0x3100), *range(0x3100, 0xD800, 61), *range(0xE000, 0x32000, 61))
+        characters = "".join(map(chr, code_points))
+        digest = hashlib.blake2b(self.key(_SEQUENCES), digest_size=8)
+        for start in range(0, len(characters), 64):
+            digest.update(self.key(characters[start : start + 64]))
+        return f"ICU {_read_version('u_getVersion')} (keys {digest.hexdigest()})"
 
     def key(self, text: str) -> bytes:
         """Return bytes that sort as the text does. They end with their only zero."""

@@ -1,0 +1,98 @@
+"""Nodes notice that their ICU library does not match an index, or the library of another node."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cluster.leaseworld import LeaseWorld
+from tests.other_icu import change_finnish_keys
+from txndb.cluster.collations import CollationReport
+from txndb.errors import TxndbError
+from txndb.versions import Since
+
+BEFORE = Since.COLLATION_FINGERPRINTS - 1
+
+
+def world_with_index(version: int, row_count: int = 1) -> LeaseWorld:
+    world = LeaseWorld(binary_version=version)
+    world.at(
+        1,
+        'CREATE TABLE t (k int PRIMARY KEY, s text COLLATE "fi-x-icu" UNIQUE)',
+        f"INSERT INTO t SELECT i, 1000 + i FROM generate_series(1, {row_count}) i",
+    )
+    return world
+
+
+def restart_all(world: LeaseWorld, version: int) -> None:
+    for number in (1, 2, 3):
+        world.hosts[number - 1].binary_version = version
+        world.restart(number)
+
+
+def assert_insert_is_refused(world: LeaseWorld, text: str, code: str) -> None:
+    with pytest.raises(TxndbError) as raised:
+        world.at(3, f"INSERT INTO t VALUES (0, '{text}')")
+    assert raised.value.code == code
+
+
+def fingerprints(world: LeaseWorld) -> list[str]:
+    world.at(1, "TABLE t")
+    catalog = world.node(1).sql.leases.current_catalog()
+    return [
+        index.collation_fingerprint for index in catalog.table(catalog.database("defaultdb").id, "t").indexes
+    ]
+
+
+@pytest.mark.parametrize("version", [BEFORE, Since.COLLATION_FINGERPRINTS])
+def test_a_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, version):
+    world = world_with_index(version)
+    change_finnish_keys(monkeypatch)
+    restart_all(world, version)
+    assert_insert_is_refused(world, "1001", "55000")
+    assert world.at(3, "SELECT k FROM t WHERE s = '1001'") == [(1,)]
+    world.wait(8)
+    idle = world.node(2).health
+    assert '"t_s_key" in database "defaultdb"' in idle.troubles["collations"]
+    assert idle.warnings()
+    assert not idle.why_not_serving()
+    world.at(1, "REINDEX DATABASE defaultdb")
+    assert_insert_is_refused(world, "1001", "23505")
+    world.wait(8)
+    assert not idle.warnings()
+
+
+def test_one_wrong_key_in_the_middle_of_an_old_index_is_found(monkeypatch):
+    world = world_with_index(BEFORE, row_count=600)
+    change_finnish_keys(monkeypatch, only="1300")
+    restart_all(world, Since.COLLATION_FINGERPRINTS)
+    world.wait(15)
+    assert_insert_is_refused(world, "1300", "55000")
+
+
+def test_sound_old_indexes_get_fingerprints_after_the_upgrade():
+    world = world_with_index(BEFORE)
+    world.at(
+        1,
+        "INSERT INTO t VALUES (2, NULL), (3, 'Ä')",
+        "CREATE UNIQUE INDEX ON t (lower(s) DESC) INCLUDE (s) WHERE k > 1",
+        "CREATE INDEX ON t ((s::char(9)), (ARRAY[s])) WITH (bucket_count = 2)",
+    )
+    world.wait(5)
+    assert not any(fingerprints(world))
+    restart_all(world, Since.COLLATION_FINGERPRINTS)
+    world.wait(20)
+    assert all(fingerprints(world))
+    assert not world.node(1).health.warnings()
+
+
+def test_clients_are_sent_to_a_node_whose_library_matches(monkeypatch):
+    async def report(_):
+        return CollationReport("ICU 1.0", outdated_count=0)
+
+    world = world_with_index(Since.COLLATION_FINGERPRINTS)
+    world.node(1).member_calls.answer("collations", bool, report)  # Simulated nodes share one library.
+    change_finnish_keys(monkeypatch)
+    world.restart(2)
+    world.wait(8)
+    assert "node 1 has ICU 1.0" in world.node(2).health.troubles["icu"]
+    assert "REINDEX" in world.node(2).health.why_not_serving()

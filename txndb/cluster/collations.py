@@ -1,0 +1,154 @@
+"""Runs a node's checks of collated indexes, compares its ICU library with its peers', and reports what differs.
+
+A cluster whose tables have no ICU collation only reads its catalog once.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from txndb.cluster.role import NodeRole
+from txndb.errors import TxndbError
+from txndb.ids import NodeId
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.collation_check import CollationCheck
+from txndb.sql.session.services import SqlServices
+from txndb.sql.types import icu
+from txndb.txn.recovery import gather
+from txndb.versions import Since
+
+ROUND_US: Final = 3_000_000
+"""The pause between rounds while there is a mismatch or an unchecked index."""
+IDLE_ROUND_US: Final = 60_000_000
+_SUBJECT: Final = "collations"
+_NAMED_MAX: Final = 8
+
+
+class CollationReport(msgspec.Struct, frozen=True, array_like=True):
+    """A node's ICU library, and the number of indexes that are outdated there."""
+
+    library: str
+    outdated_count: int
+
+
+class CollationMonitor:
+    """Watches the collations of one node."""
+
+    def __init__(self, node: NodeRole, services: SqlServices) -> None:
+        self._node = node
+        self._services = services
+        self._check = CollationCheck(services, node.env.event)
+        self._newest = Catalog(0, ())
+        self._peers: list[NodeId] = []
+        self._reports: dict[NodeId, CollationReport] = {}
+        self._last_round_us: int | None = None
+        self._is_running = False
+        node.member_calls.answer(_SUBJECT, bool, self._on_question)
+
+    def on_catalog(self, catalog: Catalog) -> None:
+        """Take note of a catalog that the node has loaded."""
+        if catalog.version > self._newest.version:
+            self._newest = catalog
+
+    async def before_session(self) -> None:
+        """Wait until a sample of each index without a fingerprint has been checked."""
+        self._check.observe(self._newest)
+        await self._check.check_samples()
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        self._check.observe(self._newest)
+        if self._newest.version and not self._check.is_icu_used:
+            self._reports = {}
+        elif not self._is_running and self._is_round_due():
+            self._is_running = True
+            self._node.spawn(self._run_round(), "collation check")
+
+    def _is_round_due(self) -> bool:
+        if self._last_round_us is None or self._peers != self._peers_to_ask():
+            return True
+        has_work = self.troubles() or self._check.pending() or not self._newest.version
+        pause_us = ROUND_US if has_work else IDLE_ROUND_US
+        return self._node.env.time.monotonic_us() >= self._last_round_us + pause_us
+
+    def _peers_to_ask(self) -> list[NodeId]:
+        return (
+            sorted(self._node.live_peers) if self._node.version_in_use >= Since.COLLATION_FINGERPRINTS else []
+        )
+
+    async def _run_round(self) -> None:
+        try:
+            if not self._newest.version:
+                await self._read_catalog()
+            if self._check.is_icu_used:
+                await self._ask_peers()
+            if self._check.outdated or self._check.pending():
+                await self._check_indexes()
+        except TxndbError as error:
+            if self._check.is_icu_used:
+                self._node.env.event(f"the check of collated indexes is postponed: {error.message}")
+        finally:
+            self._last_round_us = self._node.env.time.monotonic_us()
+            self._is_running = False
+
+    async def _read_catalog(self) -> None:
+        """An idle node holds no catalog lease, so it would not learn of a REINDEX or of another node's check."""
+        lease = await self._services.leases.acquire_at(self._node.snapshot())
+        self._check.observe(lease.catalog)
+
+    async def _check_indexes(self) -> None:
+        await self._read_catalog()
+        await self._check.check_samples()
+        nodes_agree = not self._differing() and all(
+            peer in self._reports for peer in self._node.other_members()
+        )
+        for table, index in self._check.pending():
+            work = partial(self._check.check_fully, table, index, nodes_agree=nodes_agree)
+            await self._services.scheduler.in_background(work)
+
+    async def _ask_peers(self) -> None:
+        self._peers = self._peers_to_ask()
+        calls = [self._node.member_calls.ask(peer, _SUBJECT, True, CollationReport) for peer in self._peers]
+        reports = zip(self._peers, await gather(calls), strict=True)
+        self._reports = {peer: report for peer, report in reports if report is not None}
+
+    async def _on_question(self, _: bool) -> CollationReport:
+        return CollationReport(icu.library_fingerprint(), self.outdated_count)
+
+    def _differing(self) -> dict[NodeId, CollationReport]:
+        return {
+            peer: report
+            for peer, report in self._reports.items()
+            if report.library != icu.library_fingerprint()
+        }
+
+    @property
+    def outdated_count(self) -> int:
+        return len(self._check.outdated)
+
+    def has_better_peer(self) -> bool:
+        """Whether another node can use the indexes that are outdated here."""
+        return self.outdated_count > 0 and any(
+            not report.outdated_count for report in self._differing().values()
+        )
+
+    def troubles(self) -> dict[str, str]:
+        """Describe the mismatches for `Health`."""
+        troubles = {}
+        if outdated := self._check.outdated:
+            names = ", ".join(outdated[:_NAMED_MAX])
+            if len(outdated) > _NAMED_MAX:
+                names += f" and {len(outdated) - _NAMED_MAX} more"
+            troubles["collations"] = (
+                f"indexes do not match the collations of this node, which has {icu.library_fingerprint()}: {names}; "
+                "give all nodes the same ICU library, and run REINDEX DATABASE"
+            )
+        if differing := self._differing():
+            peers = ", ".join(f"node {peer} has {report.library}" for peer, report in differing.items())
+            troubles["icu"] = (
+                f"collations differ between nodes: this node has {icu.library_fingerprint()}, {peers}"
+            )
+        return troubles

@@ -1,0 +1,78 @@
+"""Records which ICU library made the keys of an index, and decides whether this node makes the same keys.
+
+An index whose keys this node would make differently is outdated here. It cannot be searched or changed, only rebuilt.
+An index from before cluster version 10 has no fingerprints until `sql.collation_check` has verified its keys.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.types import icu
+from txndb.versions import Since
+
+
+def _collators(table: TableDesc, index: IndexDesc) -> list[icu.Collator]:
+    """Return the collators for the keys of an index, which end with the primary key."""
+    positions = {*index.columns, *table.primary.columns}
+    locales = {c.collation.locale for c in table.columns if c.collation and c.position in positions}
+    return [icu.collator(locale) for locale in sorted(locales) if locale]
+
+
+def _local_versions(table: TableDesc, index: IndexDesc) -> tuple[str, ...]:
+    return tuple(collator.version for collator in _collators(table, index))
+
+
+def local_fingerprint(table: TableDesc, index: IndexDesc) -> str:
+    """Identify the keys that this node makes for an index."""
+    return ", ".join(collator.fingerprint for collator in _collators(table, index))
+
+
+def has_collated_keys(table: TableDesc, index: IndexDesc) -> bool:
+    """Whether an index stores sort keys of its own. Inverted and vector indexes only repeat the primary key."""
+    return bool(index.collation_versions) and not index.opclasses and not table.strategy
+
+
+def has_outdated_keys(table: TableDesc, index: IndexDesc) -> bool:
+    """Whether this node makes other keys than those in an index, or in the primary index to which it points."""
+    return _differs(table, index) or _differs(table, table.primary)
+
+
+def _differs(table: TableDesc, index: IndexDesc) -> bool:
+    if not has_collated_keys(table, index):
+        return False
+    if not icu.is_installed():
+        return True
+    fingerprint = local_fingerprint(table, index)
+    return (
+        index.collation_versions != _local_versions(table, index)
+        or index.collation_fingerprint not in ("", fingerprint)
+        or fingerprint in index.rejected_fingerprints
+    )
+
+
+def needs_key_check(table: TableDesc, index: IndexDesc) -> bool:
+    """Whether only the stored keys can tell if an index is outdated."""
+    is_unknown = has_collated_keys(table, index) and not index.collation_fingerprint
+    return is_unknown and not has_outdated_keys(table, index)
+
+
+def without_key_version(index: IndexDesc) -> IndexDesc:
+    """Return the descriptor for an index that is about to be built."""
+    return replace(index, collation_versions=(), collation_fingerprint="", rejected_fingerprints=())
+
+
+def with_local_key_version(table: TableDesc, index: IndexDesc, cluster_version: int) -> IndexDesc:
+    """Record that all keys of an index are those that this node makes."""
+    index = replace(without_key_version(index), collation_versions=_local_versions(table, index))
+    if cluster_version < Since.COLLATION_FINGERPRINTS:
+        return index
+    return replace(index, collation_fingerprint=local_fingerprint(table, index))
+
+
+def with_local_keys_rejected(table: TableDesc, index: IndexDesc) -> IndexDesc:
+    """Record that an index has a key that this node would not make. Unlike a fingerprint, this promises nothing about
+    what older nodes write, so it needs no version gate. If they drop the field, the keys are checked again."""
+    rejected = {*index.rejected_fingerprints, local_fingerprint(table, index)}
+    return replace(index, rejected_fingerprints=tuple(sorted(rejected)))

@@ -1,0 +1,137 @@
+"""Finds the indexes that are outdated on this node, and checks those without a fingerprint against their stored keys.
+
+A sample of such an index is checked before the node admits a session, and all of it in the background. The result is
+stored in the index's descriptor, so that cached plans end as they do after any schema change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from txndb.errors import TxndbError
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.key_versions import (
+    has_collated_keys,
+    has_outdated_keys,
+    needs_key_check,
+    with_local_key_version,
+    with_local_keys_rejected,
+)
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.executor.stored_keys import StoredKeys
+from txndb.sql.session.block import Block
+from txndb.sql.session.services import SqlServices
+from txndb.sql.startup import open_maintenance_session
+from txndb.versions import Since
+
+SAMPLE_WAIT_S: Final = 5.0
+"""A login waits no longer for the sample of one index, because its range may have no quorum."""
+
+
+class CollationCheck:
+    """The state of one node's checks."""
+
+    def __init__(self, services: SqlServices, log: Callable[[str], None]) -> None:
+        self._services = services
+        self._log = log
+        self._catalog = Catalog(0, ())
+        self._tables: dict[int, TableDesc] = {}
+        """The tables that have a column with an ICU collation."""
+        self._unknown: list[tuple[TableDesc, IndexDesc]] = []
+        """The indexes that have no fingerprint, and are not known to be outdated."""
+        self._sampled: set[int] = set()
+        self._matched: set[int] = set()
+        """The indexes whose keys all matched while the cluster version did not allow a fingerprint."""
+        self._sampling = asyncio.Lock()
+        self.outdated: list[str] = []
+        """The names of the outdated indexes, each with its database."""
+
+    @property
+    def is_icu_used(self) -> bool:
+        return bool(self._tables)
+
+    def observe(self, catalog: Catalog) -> None:
+        """Take note of a committed catalog, unless a newer one is known."""
+        if catalog.version <= self._catalog.version:
+            return
+        for old, new in catalog.changes_since(self._catalog):
+            if isinstance(new, TableDesc) and any(c.collation and c.collation.locale for c in new.columns):
+                self._tables[new.id] = new
+            elif old is not None:
+                self._tables.pop(old.id, None)
+        self._catalog = catalog
+        self._unknown = []
+        self.outdated = []
+        for _, table in sorted(self._tables.items()):
+            for index in table.all_indexes:
+                if needs_key_check(table, index):
+                    self._unknown.append((table, index))
+                elif has_collated_keys(table, index) and has_outdated_keys(table, index):
+                    self.outdated.append(self._describe(table, index))
+
+    def _describe(self, table: TableDesc, index: IndexDesc) -> str:
+        database = self._catalog.descriptors.get(table.database_id)
+        return f'"{index.name}" in database "{database.name if database else table.database_id}"'
+
+    def pending(self) -> list[tuple[TableDesc, IndexDesc]]:
+        """Return the indexes that need a full check."""
+        if self._services.kv.version_in_use >= Since.COLLATION_FINGERPRINTS:
+            return self._unknown
+        return [(table, index) for table, index in self._unknown if index.id not in self._matched]
+
+    async def check_samples(self) -> None:
+        """Check a sample of each index once. An index that cannot be read now is left to the full check."""
+        async with self._sampling:
+            for table, index in self._unknown:
+                if index.id in self._sampled:
+                    continue
+                matches = True
+                with suppress(TimeoutError, TxndbError):
+                    async with asyncio.timeout(SAMPLE_WAIT_S):
+                        matches = await StoredKeys(table, index).sample_matches(self._services.kv.snapshot())
+                if not matches:
+                    await self._store_result(table.id, index.id, matches=False)
+                self._sampled.add(index.id)
+
+    async def check_fully(self, table: TableDesc, index: IndexDesc, *, nodes_agree: bool) -> None:
+        """Check all keys of an index. `nodes_agree` says that all members are known to have this node's library."""
+        kv = self._services.kv
+        may_record = kv.version_in_use >= Since.COLLATION_FINGERPRINTS
+        keys = StoredKeys(table, index)
+        matches = await keys.all_match(kv)
+        if matches and may_record:
+            await self._store_result(table.id, index.id, matches=True)
+            # Until the fingerprint was stored, a node with another library could write behind the scan.
+            matches = nodes_agree or await keys.all_match(kv)
+        if matches:
+            self._matched.add(index.id)
+            self._log(f"the keys of index {self._describe(table, index)} match this node's ICU library")
+        else:
+            await self._store_result(table.id, index.id, matches=False)
+
+    async def _store_result(self, table_id: int, index_id: int, *, matches: bool) -> None:
+        session = await open_maintenance_session(self._services, "collation check")
+
+        async def store(block: Block) -> None:
+            c = await ddl_context(session, block, "DDL")
+            table = c.catalog.by_id(table_id)
+            if not isinstance(table, TableDesc):
+                return
+            index = next((index for index in table.all_indexes if index.id == index_id), None)
+            if index is None or has_outdated_keys(table, index) or (matches and index.collation_fingerprint):
+                return
+            if matches:
+                index = with_local_key_version(table, index, c.kv.version_in_use)
+            else:
+                index = with_local_keys_rejected(table, index)
+            c.apply([table.with_index(index)])
+            block.set_catalog(c.catalog)
+
+        try:
+            await session.transactions.autocommit(store, lock_wait_us=self._services.kv.limits.lock_wait_us)
+        finally:
+            await session.close()

@@ -1,0 +1,51 @@
+"""Compares the stored keys of an index with the keys that this node makes from the values in the same entries."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.executor.table import TableCodec
+from txndb.txn.api import KV, ReadView
+
+PAGE_ENTRIES: Final = 256
+
+
+class StoredKeys:
+    """The entries of one ordered index."""
+
+    def __init__(self, table: TableDesc, index: IndexDesc) -> None:
+        self._table = TableCodec(table)
+        self._index = self._table.index_codec(index.id)
+
+    async def sample_matches(self, view: ReadView) -> bool:
+        """Check the entries at both ends of the index, because one end may have only NULLs."""
+        for reverse in (False, True):
+            page = await self._read_page(view, self._index.start, reverse=reverse)
+            if not all(self._matches(key, value) for key, value in page):
+                return False
+        return True
+
+    async def all_match(self, kv: KV) -> bool:
+        """Check every entry. Each page has its own snapshot, so that the size of the index does not matter."""
+        start = self._index.start
+        while page := await self._read_page(kv.snapshot(), start, reverse=False):
+            if not all(self._matches(key, value) for key, value in page):
+                return False
+            start = page[-1][0] + b"\x00"
+            await asyncio.sleep(0)
+        return True
+
+    async def _read_page(self, view: ReadView, start: bytes, *, reverse: bool) -> list[tuple[bytes, bytes]]:
+        batches = view.scan(start, self._index.end, reverse=reverse, limit=PAGE_ENTRIES)
+        return [entry async for batch in batches for entry in batch]
+
+    def _matches(self, key: bytes, value: bytes) -> bool:
+        index = self._index
+        if index.primary:
+            return key == index.unique_key(self._table.decode(value))
+        row: list[Any] = [None] * self._table.width
+        for position, cell in zip(index.stored, index.decode(value), strict=True):
+            row[position] = cell
+        return (index.unique and key == index.unique_key(row)) or key == index.full_key(row)
