@@ -137,3 +137,45 @@ def test_nothing_is_stored_that_older_members_would_misread(statement):
         assert (await error_of(session, statement)).code == "0A000"
 
     run_async(run())
+
+
+JSONB_ORDERS = {
+    "SELECT k FROM t ORDER BY j": [1, 2, 3],
+    "SELECT k FROM t ORDER BY j LIMIT 1": [1],
+    "SELECT k FROM t ORDER BY j LIMIT 1 FOR UPDATE": [1],
+    "SELECT k FROM t ORDER BY j FETCH FIRST 1 ROW WITH TIES": [1],
+    "SELECT k FROM t ORDER BY ARRAY[j]": [1, 2, 3],
+    "SELECT k FROM t ORDER BY jsonb_build_object(j #>> '{}', 1) DESC": [3, 2, 1],
+    "SELECT DISTINCT k, j FROM t ORDER BY j": [1, 2, 3],
+    "SELECT DISTINCT ON (j) k FROM t ORDER BY j": [1, 2, 3],
+    "SELECT min(k) FROM t GROUP BY j ORDER BY j": [1, 2, 3],
+    "TABLE t UNION ALL TABLE t ORDER BY j LIMIT 3": [1, 1, 2],
+    "SELECT t.k FROM t JOIN t u USING (j) ORDER BY j": [1, 2, 3],
+    "SELECT (SELECT k FROM t u WHERE u.j > t.j ORDER BY j LIMIT 1) FROM t ORDER BY k": [2, 3, None],
+    "SELECT rank() OVER (ORDER BY j) FROM t ORDER BY k": [1, 2, 3],
+    "SELECT jsonb_agg(DISTINCT j ORDER BY j) ->> 0 FROM t": ["a"],
+    "SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY j) #>> '{}' FROM t": ["B"],
+    """SELECT rank('"B"'::jsonb) WITHIN GROUP (ORDER BY j) FROM t""": [2],
+    """SELECT k FROM t WHERE j = '"B"'""": [2],
+    """SELECT k FROM t WHERE j < '"B"'""": [1],
+    """SELECT k FROM t WHERE (j, k) < ('"B"', 0)""": [1],
+    """SELECT k FROM t WHERE j BETWEEN '"a"' AND '"B"' ORDER BY k""": [1, 2],
+    """SELECT k FROM t WHERE j < ANY (ARRAY['"B"'::jsonb])""": [1],
+    "SELECT k FROM t WHERE j <= ALL (SELECT j FROM t)": [1],
+    """SELECT least(j, '"B"') #>> '{}' FROM t ORDER BY k""": ["a", "B", "B"],
+    "SELECT min(ARRAY[j]) = ARRAY[to_jsonb('a'::text)] FROM t": [True],
+}
+
+
+def test_strings_in_jsonb_follow_the_collation_of_the_database():
+    async def run():
+        db = Database()
+        await (await db.session()).execute("CREATE DATABASE x LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+        session = await db.session("x")
+        await session.execute("CREATE TABLE t (k int, j jsonb PRIMARY KEY)")
+        await session.execute("""INSERT INTO t VALUES (1, '"a"'), (2, '"B"'), (3, '"c"')""")
+        answers = {query: [row[0] for row in await rows(session, query)] for query in JSONB_ORDERS}
+        assert answers == JSONB_ORDERS
+        assert await rows(session, "SELECT k FROM t WHERE j < $1", '"B"') == [(1,)]
+
+    run_async(run())

@@ -13,14 +13,15 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.sql.binder.coerce import coerce, type_display
+from txndb.sql.binder.coerce import coerce, retype, type_display
+from txndb.sql.binder.collations import input_collation, under_collation, with_derived_collation
 from txndb.sql.binder.domains import domain_of
 from txndb.sql.binder.fields import field_at
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.binder.overloads import Overload, callable_functions, choose_overload, concrete_types
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindsExprs
-from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
+from txndb.sql.catalog.descriptors import ROWID, ArgumentDesc, FunctionDesc, TypeDesc
 from txndb.sql.catalog.extensions import may_name_built_in
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
@@ -29,6 +30,7 @@ from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import can_coerce, find_cast
+from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
 
@@ -42,6 +44,8 @@ class RoutineCall(msgspec.Struct, frozen=True):
     result: SqlType
     written: tuple[int, ...] = ()
     """For each output of a procedure, the position of its argument in the call, or -1 if it has none."""
+    collation: Collation | None = None
+    """The collation of the arguments, which the parameters and the local variables take."""
 
     def __call__(self, ctx: Any, *values: Any) -> Any:
         return ctx.routines.call(self, values)
@@ -53,6 +57,28 @@ def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = typ
     if len(outputs) > 1 or (outputs and function.procedure):
         return row_type((concrete(a.type_oid), a.name or f"column{at}") for at, a in enumerate(outputs, 1))
     return concrete(function.result.type_oid)
+
+
+def _with_domain_collation(catalog: Catalog, type_: SqlType, declared: ArgumentDesc) -> SqlType:
+    """Give the type of a parameter or result the collation of its domain, unless that is the default."""
+    domain = catalog.by_id(declared.domain_id) if declared.domain_id else None
+    if isinstance(domain, TypeDesc) and domain.collation and domain.collation.name != DEFAULT.name:
+        return under_collation(type_, domain.collation)
+    return type_
+
+
+def _collated_result(
+    catalog: Catalog, function: FunctionDesc, result: SqlType, collation: Collation | None
+) -> SqlType:
+    """A single result has the arguments' collation, or else its domain's. Each of several outputs has its domain's."""
+    outputs = function.outputs
+    if len(outputs) > 1 or (outputs and function.procedure):
+        return row_type(
+            (_with_domain_collation(catalog, type_, output), name)
+            for (name, type_), output in zip(result.fields, outputs, strict=True)
+        )
+    declared = outputs[0] if outputs else function.result
+    return under_collation(_with_domain_collation(catalog, result, declared), collation)
 
 
 def bind_routine(
@@ -126,19 +152,31 @@ def _call(
         )
         if argument.mode in "ibv":
             value = (
-                MakeArray(concrete(argument.type_oid), values)
+                with_derived_collation(st, MakeArray(concrete(argument.type_oid), values))
                 if argument.mode == "v" and found.spread
                 else values[0]
             )
+            if (in_domain := _with_domain_collation(st.catalog, value.type, argument)) != value.type:
+                is_explicit = value.type.collation is not None and value.type.collation.explicit
+                value = value if is_explicit else retype(value, in_domain)
             inputs.append(binder.in_domain(value, argument.domain_id))
-    result = _defined(result_type(function, concrete), defined)
+    collation = input_collation(st, inputs)
+    result = _collated_result(st.catalog, function, result_type(function, concrete), collation)
+    result = _defined(result, defined)
     for declared in (function.result, *function.arguments):
         use_type(st.catalog, declared.type_oid)
     outputs = [at for at, a in enumerate(function.arguments) if function.procedure and a.mode in "ob"]
     written = tuple(found.places.index(at) if at in found.places else -1 for at in outputs)
-    routine = RoutineCall(
-        function.id, tuple(concrete(a.type_oid) for a in function.arguments), result, written
+    inherited = None
+    if (
+        collation and collation != INDETERMINATE and not function.sql_body_kind
+    ):  # Such a body is bound at CREATE.
+        inherited = collation.implicit
+    types = tuple(
+        under_collation(_with_domain_collation(st.catalog, concrete(a.type_oid), a), inherited)
+        for a in function.arguments
     )
+    routine = RoutineCall(function.id, types, result, written, inherited)
     st.calls = True
     st.may_write |= function.volatility == "v"
     st.shares_snapshot |= function.volatility != "v"

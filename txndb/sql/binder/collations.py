@@ -2,6 +2,9 @@
 
 Invariant: the arguments of a comparison all have the collation that it uses. So an index, a sort or a join can tell
 from the types alone whether it has the same order.
+
+A jsonb value gets the database's collation only where it is ordered. Its index keys stay in the order of code points,
+which serves equality under every default collation.
 """
 
 from __future__ import annotations
@@ -39,12 +42,13 @@ from txndb.sql.types.collations import (
     built_in,
     derived,
 )
-from txndb.sql.types.core import NAME, UNKNOWN
+from txndb.sql.types.core import NAME, UNKNOWN, SqlType
 
 _COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
 _SEARCHES: Final = frozenset(
     """~~ !~~ ~~* !~~* ~ !~ ~* !~* ^@ position strpos replace split_part starts_with string_to_array regexp_count
-    regexp_instr regexp_like regexp_match regexp_replace regexp_split_to_array regexp_substr""".split()  # noqa: SIM905
+    regexp_instr regexp_like regexp_match regexp_replace regexp_split_to_array regexp_substr
+    regexp_matches regexp_split_to_table string_to_table""".split()  # noqa: SIM905
 )
 
 
@@ -98,6 +102,38 @@ def with_derived_collation(st: BindContext, expr: Expr) -> Expr:
     return expr if found is None else replace(expr, type=expr.type.with_collation(found))
 
 
+def input_collation(st: BindContext, args: Sequence[Expr]) -> Collation | None:
+    """Return the collation that a call takes from its arguments, or None if none of them is collatable."""
+    texts = [arg for arg in args if arg.type.is_collatable]
+    if not texts:
+        return None
+    return derived(_collations_in(texts)) or _default_for(st, texts) or DEFAULT
+
+
+def under_collation(type_: SqlType, collation: Collation | None) -> SqlType:
+    """Replace the collation of a collatable type, if another is given."""
+    if collation is None or not type_.is_collatable:
+        return type_
+    return type_.with_collation(None if collation == DEFAULT else collation)
+
+
+def without_collate_clause(expr: Expr) -> Expr:
+    """Return the operand of an expression's outermost COLLATE clause, or the expression if it has none."""
+    is_explicit = expr.type.collation is not None and expr.type.collation.explicit
+    if is_explicit and isinstance(expr, Call) and expr.cast:
+        operand = expr.args[0]
+        if operand.type.with_collation(None) == expr.type.with_collation(None):
+            return operand
+    return expr
+
+
+def sorted_value(key: Expr) -> Expr:
+    """Return a sort key as it would appear in a select list, where jsonb has no collation."""
+    if isinstance(key, Call) and key.cast and key.type.collation and not key.type.is_collatable:
+        return key.args[0]
+    return key
+
+
 def recorded_collation(catalog: Catalog, column: ColumnDesc) -> int:
     """Return the oid of the collation that a column or its domain declares although it changes no order, or 0."""
     domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
@@ -131,7 +167,7 @@ def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -
         )
     return [
         retype(arg, arg.type.with_collation(found))
-        if found is not None and arg.type.is_collatable and arg.type.ordering != found.ordering
+        if found is not None and arg.type.sorts_by_collation and arg.type.ordering != found.ordering
         else arg
         for arg in args
     ]

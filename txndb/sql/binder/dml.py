@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.binder.coerce import coerce, type_display
+from txndb.sql.binder.collations import without_collate_clause
 from txndb.sql.binder.domains import constrained
 from txndb.sql.binder.expressions import ExprBinder, no_rows, start_of, target_places
 from txndb.sql.binder.fields import all_fields
@@ -389,7 +390,7 @@ class DmlBinder:
             index.id
             for index in unique
             if (index is not table.primary or table.has_primary_key)
-            and set(map(value, index.columns)) == set(wanted)
+            and _is_conflict_target([value(position) for position in index.columns], wanted)
             and (index.where < 0 or all(part in given for part in _conjuncts(value(index.where))))
         )
         if not found:
@@ -593,6 +594,18 @@ class DmlBinder:
             names += [name for name, _ in columns]
             bound += [value for _, value in columns]
         return all_inlined(self.st, exprs.applies, bound), tuple(names)
+
+
+def _is_conflict_target(indexed: list[Expr], wanted: list[Expr]) -> bool:
+    """Whether an index has the wanted elements. An element without a COLLATE clause accepts any collation."""
+    if set(map(without_collate_clause, indexed)) != set(map(without_collate_clause, wanted)):
+        return False
+    orderings = {(without_collate_clause(expr), expr.type.ordering) for expr in indexed}
+    return all(
+        (without_collate_clause(expr), expr.type.ordering) in orderings
+        for expr in wanted
+        if without_collate_clause(expr) is not expr
+    )
 
 
 def _conjuncts(expr: Expr) -> list[Expr]:

@@ -29,7 +29,7 @@ from txndb.sql.binder.coerce import (
     type_display,
     unify,
 )
-from txndb.sql.binder.collations import bind_collate, collated, with_derived_collation
+from txndb.sql.binder.collations import bind_collate, collated, sorted_value, with_derived_collation
 from txndb.sql.binder.domains import constrained, find_domain
 from txndb.sql.binder.fields import all_fields, named_field, row_null_test, type_of_row
 from txndb.sql.binder.functions import by_position
@@ -783,7 +783,7 @@ class ExprBinder:
             condition = self.bind_condition(node.filter, "FILTER") if node.filter is not None else None
             order = self.sort_keys(node.order_by)
             for key, item in zip(node.order_by, order, strict=True):
-                if node.distinct and item[0] not in args:
+                if node.distinct and sorted_value(item[0]) not in args:
                     raise sql_error(
                         "42P10",
                         "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",

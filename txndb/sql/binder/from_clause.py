@@ -272,10 +272,16 @@ def over_columns(
 def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Expr], ...]:
     """Bind the expressions of the table's hidden index columns over `cols`."""
     binder = over_columns(st, table, cols)
-    return tuple(
+    held = (
         (col, binder.bind(restore(st.catalog, column.generated, table)))
         for column, col in zip(table.columns, cols, strict=True)
         if column.generated is not None and holds_index_expression(column)
+    )
+    # Releases before 0.10 indexed a function's result without its domain's collation. Such keys serve no query.
+    return tuple(
+        (col, expr)
+        for col, expr in held
+        if expr.type.collation is None or col.type.ordering == expr.type.ordering
     )
 
 

@@ -12,7 +12,14 @@ from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_err
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
-from txndb.sql.binder.collations import check_search, collated, declared_collation, with_derived_collation
+from txndb.sql.binder.collations import (
+    check_search,
+    collated,
+    declared_collation,
+    input_collation,
+    under_collation,
+    with_derived_collation,
+)
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.extensions import extension_schema
@@ -121,7 +128,7 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
     """Bind an operator and coerce its operands."""
     found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
     call = _call(st, (right,) if left is None else (left, right), found)
-    if call.name in WORDS and call.args[0].type.is_collatable:
+    if call.name in WORDS and call.args[0].type.sorts_by_collation:
         left, right = collated(st, call.args, for_order=call.name not in ("=", "<>"))
         if left.type.collation or right.type.collation:
             return _call(st, (left, right), builtin.resolve_operator(name, left.type, right.type))
@@ -331,7 +338,8 @@ def make_aggregate(
     coerced = _coerce_arguments(st, args, found)
     if found.prepare:
         coerced = (make_function(st, found.prepare, list(coerced), ()),)
-    return Aggregate(found.result, name, coerced, found, node.distinct, condition, order)
+    result = found.result if found.result.is_collatable else found.result.with_collation(None)
+    return Aggregate(result, name, coerced, found, node.distinct, condition, order)
 
 
 # --- functions in FROM
@@ -436,7 +444,10 @@ def set_returning(
         raise
     if name == "unnest":  # The result keeps the modifier of the elements.
         return tuple(args), [(element_of(given[0]) or found.result, name)]
-    return _coerce_arguments(st, args, found), list(found.columns)
+    check_search(name, args)
+    coerced = _coerce_arguments(st, args, found)
+    collation = input_collation(st, coerced) if len(found.columns) == 1 else None
+    return coerced, [(under_collation(type_, collation), column) for type_, column in found.columns]
 
 
 def _series_types(given: tuple[SqlType, ...]) -> tuple[SqlType, ...]:

@@ -16,6 +16,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, common_type, unify
+from txndb.sql.binder.collations import collated, sorted_value
 from txndb.sql.binder.domains import domain_of
 from txndb.sql.binder.expressions import ExprBinder, sort_item, start_of, target_places
 from txndb.sql.binder.from_clause import bind_from
@@ -583,14 +584,15 @@ class SelectBinder:
         cols = self._columns(names, exprs)
         keys: list[SortItem] = []
         places = ExprIndex(exprs if items else ())
-        for expr, item in zip(sort_exprs, items, strict=True):
+        for expr, item in zip(map(sorted_value, sort_exprs), items, strict=True):
             if isinstance(expr, Const):
                 continue
             if self.select.distinct and not self.select.distinct_on and places.get(expr) is None:
                 message = "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
                 raise sql_error("42P10", message, position=self.query.order_by[0].pos)
             column = self._key_column(expr, "sort", places, exprs, cols)
-            keys.append(SortItem(column, item.descending, item.nulls_first))
+            key = column if column.type.is_collatable else collated(self.st, [column])[0]
+            keys.append(SortItem(key, item.descending, item.nulls_first))
         for column in [column for target in self.claims for column in target.key]:
             if column not in cols:
                 exprs.append(column)
@@ -598,7 +600,7 @@ class SelectBinder:
         on = self._distinct_on(distinct_by, exprs, cols, keys)
         late = set[int]()
         if keys and (on or not self.select.distinct):
-            late = _volatile_outputs(cols, exprs, [*(k.expr for k in keys), *on])
+            late = _volatile_outputs(cols, exprs, [*(sorted_value(k.expr) for k in keys), *on])
         if late:
             plan = _project_early(plan, cols, exprs, late)
         elif tuple(cols) != plan.columns or any(e != c for e, c in zip(exprs, cols, strict=True)):
@@ -649,7 +651,7 @@ class SelectBinder:
             return ()
         places = ExprIndex(exprs)
         on = dict.fromkeys(self._key_column(expr, "on", places, exprs, cols) for expr in distinct_by)
-        leading = [k.expr for k in keys[: len(on)]]
+        leading = [sorted_value(k.expr) for k in keys[: len(on)]]
         if any(k not in on for k in leading):
             raise sql_error(
                 "42P10",

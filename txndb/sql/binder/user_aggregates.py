@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.binder.collations import input_collation, under_collation
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.binder.overloads import concrete_types
 from txndb.sql.binder.scope import BindsExprs
@@ -103,5 +104,6 @@ def as_aggregate(binder: BindsExprs, node: ast.FunctionCall, call: Expr, apply: 
     binder.applies[known:] = [one for one in binder.applies[known:] if one[0].id in columns_of(gathered)]
     given = [arg.type.with_typmod(-1) for arg in call.args]
     state = concrete_types([one.type_oid for one in function.inputs], given)(function.aggregate.state_oid)
+    state = under_collation(state, input_collation(binder.st, call.args))
     folding = UserAggregate(binder.st.catalog, function.aggregate, state, given, apply)
     return Call(folding.final.type, call.name, (gathered,), folding, None, False, "s", "session")

@@ -177,7 +177,9 @@ def resolve_aggregate(name: str, arg_types: Sequence[SqlType]) -> Aggregate:
 def _resolve_aggregate(name: str, actual: Types) -> Aggregate:
     found = _choose(name, actual, AGGREGATES.get(name, ()))
     pairs = zip(found.arg_types, actual, strict=True)
-    types = tuple(want.with_collation(have.collation) if want.is_collatable else want for want, have in pairs)
+    types = tuple(
+        want.with_collation(have.collation) if want.sorts_by_collation else want for want, have in pairs
+    )
     found = replace(found, arg_types=types)
     parts: Any = {name: getattr(found, name) for name in ("step", "combine", "final")}
     parts = {name: one(found.arg_types) for name, one in parts.items() if isinstance(one, Generic)}
@@ -216,7 +218,7 @@ def _collated(found: Operator, actual: Types) -> Operator:
     test, operand = getattr(operator, WORDS[found.name]), actual[0]
     for row in (one for one in actual if any(field.ordering for _, field in one.fields)):
         return replace(found, fn=partial(compare_records, test, sort_key(row) or identity))
-    if operand.ordering is None or not found.arg_types[0].is_collatable:
+    if operand.ordering is None or not found.arg_types[0].sorts_by_collation:
         return found
     type_ = found.arg_types[0].with_collation(operand.collation)
     if found.name in ("=", "<>") and not type_.is_nondeterministic:

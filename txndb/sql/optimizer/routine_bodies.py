@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall, result_type
 from txndb.sql.binder.coerce import resolve_type_name
+from txndb.sql.binder.collations import find_collation, under_collation
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.fields import place_of_field
@@ -29,6 +30,7 @@ from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.statements import Returns, parse_body
 from txndb.sql.parse.routinetree import Body, TypeOfColumn
 from txndb.sql.plan.expr import Col, Expr
+from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import (
     BOOL,
     INT4,
@@ -98,7 +100,7 @@ def declared_fields(catalog: Catalog, rows: SqlType) -> list[DeclaredType]:
     if rows.category != "C":
         return [DeclaredType(type_) for _, type_ in rows.fields]
     return [
-        DeclaredType(type_by_oid(c.type_oid).with_typmod(c.typmod), c.domain_id)
+        DeclaredType(type_by_oid(c.type_oid).with_typmod(c.typmod).with_collation(c.collation), c.domain_id)
         for c in attributes_of(catalog, rows.oid)
     ]
 
@@ -134,13 +136,28 @@ def bind_body(
     has_value = not function.outputs and function.result.type_oid != VOID.oid
     routine = parse_body(function.body, names, slots, Returns(function.returns_set, has_value))
     for variable in routine.variables[len(names) :]:
-        assert variable.type is not None
-        if variable.like is None:
-            declared.append(declared_type(st, variable.type))
-        else:
-            like, fields = declared[variable.like], variable.type.parts
-            declared.append(_of_field(st, like.type, fields[0]) if fields else like)
+        declared.append(_variable_type(st, variable, declared, call.collation))
     return BoundBody(routine, declared, Variables(slots, len(function.arguments), routine.conflict))
+
+
+def _variable_type(
+    st: BindContext, variable: pl.Variable, earlier: Sequence[DeclaredType], inherited: Collation | None
+) -> DeclaredType:
+    """Return a local variable's type. Its collation comes from its COLLATE clause, from %TYPE, or from the call."""
+    assert variable.type is not None
+    if variable.like is None:
+        declared = declared_type(st, variable.type)
+    elif variable.type.parts:
+        declared = _of_field(st, earlier[variable.like].type, variable.type.parts[0])
+    else:
+        declared = earlier[variable.like]
+    collation = inherited if isinstance(variable.type, ast.TypeName) else None
+    if variable.collation is not None:
+        collation = find_collation(st, variable.collation)
+        if not declared.type.is_collatable:
+            message = f"collations are not supported by type {declared.type}"
+            raise sql_error("42804", message, position=variable.collation.pos)
+    return DeclaredType(under_collation(declared.type, collation), declared.domain_id)
 
 
 def _special_variables(

@@ -61,7 +61,12 @@ def cursor_of(frame: Activation, slot: int) -> Cursor:
 
 def row_class(cursor: Cursor) -> type[Record]:
     """The class of a cursor's rows."""
-    return class_of([(c.name, type_by_oid(c.type_oid).with_typmod(c.typmod)) for c in cursor.columns])
+    return class_of(
+        [
+            (c.name, type_by_oid(c.type_oid).with_typmod(c.typmod).with_collation(c.collation))
+            for c in cursor.columns
+        ]
+    )
 
 
 def fetch_rows(frame: Activation, step: pl.Fetch) -> int:

@@ -9,13 +9,16 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.calls import gives_whole_result
+from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.fields import with_field
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
+from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.optimizer.routine_bodies import DeclaredType, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.plpgsql.reader import first_target
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.routines.call_stack import CallStack
 from txndb.sql.routines.compiled import CompiledRoutine, PlannedStatement
@@ -139,16 +142,33 @@ class Activation:
         made = (
             None
             if result.columns is None
-            else class_of([(c.name, type_by_oid(c.type_oid)) for c in result.columns])
+            else class_of(
+                [(c.name, type_by_oid(c.type_oid).with_collation(c.collation)) for c in result.columns]
+            )
         )
         return StatementOutcome(int(count) if count.isdigit() else len(result.rows), result.rows, made)
+
+    def _parameter(self, sql: pl.Sql) -> tuple[Any, SqlType]:
+        """Evaluate an argument of EXECUTE … USING. It passes on only the collation of its domain."""
+        value, type_ = self.evaluate(sql)
+        if type_.collation is None:
+            return value, type_
+        domain = None
+        match first_target(sql):
+            case ast.ColumnRef(parts=parts) if parts in sql.slots:
+                domain = self.call_stack.catalog().by_id(self.declared[sql.slots[parts]].domain_id)
+            case ast.ColumnRef():  # A record does not know the domains of its fields.
+                return value, type_
+            case ast.Cast(type=name):
+                domain = self.call_stack.cached(None, lambda st: find_domain(st, name))
+        return value, type_.with_collation(domain.collation if isinstance(domain, TypeDesc) else None)
 
     def _dynamic(self, sql: pl.Dynamic) -> StatementOutcome:
         """Run EXECUTE. Of the function's variables, it sees only the transition tables."""
         text = self.text(sql.text)
         if text is None:
             raise sql_error("22004", "query string argument of EXECUTE is null")
-        given = [self.evaluate(one) for one in sql.using]
+        given = [self._parameter(argument) for argument in sql.using]
         slots = {}
         for name, slot in self.program.body.given.slots.items():
             if name[0] == TRANSITION and name[1]:

@@ -10,6 +10,7 @@ import msgspec
 from txndb.errors import TxndbError
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.plan.physical import OutputColumn
+from txndb.sql.types.collations import Collation
 
 INT8_OID: Final = 20
 TEXT_OID: Final = 25
@@ -24,6 +25,8 @@ class ColumnInfo(msgspec.Struct, frozen=True):
     type_len: int = -1
     table_oid: int = 0
     column_no: int = 0
+    collation: Collation | None = None
+    """Clients do not see it, but a record that a routine fetches from a cursor has it."""
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -124,7 +127,8 @@ def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, .
     if output is None:
         return None
     return tuple(
-        ColumnInfo(c.name, c.type.oid, c.type.typmod, c.type.length, c.table_id, c.position) for c in output
+        ColumnInfo(c.name, c.type.oid, c.type.typmod, c.type.length, c.table_id, c.position, c.type.collation)
+        for c in output
     )
 
 

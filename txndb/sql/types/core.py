@@ -44,7 +44,8 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     fields: tuple[tuple[str, SqlType], ...] = ()
     """For a row type, the names and types of the fields if they are known."""
     collation: Collation | None = None
-    """For text and arrays of text, the collation if it is not that of code points by default."""
+    """For text and arrays of text, the collation if it is not that of code points by default. A jsonb value has one
+    only as the operand of an ordering (`binder.collations`)."""
 
     def with_collation(self, collation: Collation | None) -> SqlType:
         return self if collation == self.collation else msgspec.structs.replace(self, collation=collation)
@@ -52,6 +53,11 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_collatable(self) -> bool:
         return (type_by_oid(self.element) if self.element else self).category == "S"
+
+    @property
+    def sorts_by_collation(self) -> bool:
+        """Whether a collation affects the order. The strings in jsonb always follow the database's."""
+        return self.is_collatable or JSONB.oid in (self.oid, self.element)
 
     @property
     def ordering(self) -> tuple[str, bool] | None:

@@ -23,7 +23,8 @@ from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
 from txndb.sql.types.collations import Collation
-from txndb.sql.types.core import DEFINITIONS, MULTIRANGES, SqlType, element_of, values_of
+from txndb.sql.types.core import DEFINITIONS, JSONB, MULTIRANGES, SqlType, element_of, values_of
+from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import field_types
@@ -56,6 +57,8 @@ def sort_key(sql_type: SqlType) -> Key | None:
         return float_sort_key
     if sql_type.kind == "decimal":
         return decimals.sort_key
+    if sql_type.collation and sql_type.collation.locale and sql_type.oid == JSONB.oid:
+        return partial(jsontext.order_key, string_key=sql_type.collation.sort_key(None))
     if sql_type.collation and sql_type.collation.locale and sql_type.kind == "str":
         return sql_type.collation.sort_key(values_of(sql_type).order)
     return _usual_key(sql_type, sort_key)

@@ -41,8 +41,8 @@ def read_declarations(r: TokenStream, label: str) -> tuple[int, ...]:
 def _variable(r: TokenStream, name: str) -> pl.Variable:
     constant = bool(r.take("constant"))
     made = _typed_variable(r, name)
-    if r.take("collate"):
-        r.dotted_name()
+    position = r.token().start + 1
+    collation = ast.Name(r.dotted_name(), pos=position) if r.take("collate") else None
     if not_null := bool(r.take("not")):
         r.expect("null")
     default = r.expression(";") if r.take(":=", "=", "default") else None
@@ -50,7 +50,7 @@ def _variable(r: TokenStream, name: str) -> pl.Variable:
         raise r.error(
             f'variable "{name}" must have a default value, since it\'s declared NOT NULL', "22004", -2
         )
-    return replace(made, constant=constant, not_null=not_null, default=default)
+    return replace(made, constant=constant, not_null=not_null, default=default, collation=collation)
 
 
 def _typed_variable(r: TokenStream, name: str) -> pl.Variable:

@@ -32,6 +32,7 @@ class Variable(msgspec.Struct, frozen=True):
     """The query of a bound cursor, whose arguments are `parameters`."""
     parameters: tuple[int, ...] = ()
     scroll: bool = True
+    collation: ast.Name | None = None
 
 
 class Place(msgspec.Struct, frozen=True):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache
 from json.encoder import encode_basestring
@@ -132,25 +133,26 @@ def _indented(value: Any, line: str) -> str:
 # --- order: null < string < number < boolean < array < object; of arrays and objects the shorter is less
 
 
-def order_key(text: str) -> tuple[Any, ...]:
-    """Return the key by which JSONB values are ordered, grouped and hashed."""
+def order_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, ...]:
+    """Return the key by which JSONB values are ordered, grouped and hashed. `string_key` orders their strings."""
     value = load(text)
     if type(value) in (dict, list):
-        return _order(value)
-    return 4, 1, False, (_order(value),)  # a scalar counts as an array of one: more than an empty array
+        return _order(value, string_key)
+    # A scalar counts as an array of one, which is more than an empty array.
+    return 4, 1, False, (_order(value, string_key),)
 
 
-def _order(value: Any) -> tuple[Any, ...]:
+def _order(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
     if value is None:
         return (0,)
     if type(value) is str:
-        return (1, value)
+        return (1, string_key(value))
     if value is True or value is False:
         return (3, value)
     if type(value) is list:
-        return 4, len(value), True, tuple([_order(item) for item in value])
+        return 4, len(value), True, tuple([_order(item, string_key) for item in value])
     if type(value) is dict:
-        pairs = [(key, _order(value[key])) for key in sorted(value, key=_key_order)]
+        pairs = [(string_key(key), _order(value[key], string_key)) for key in sorted(value, key=_key_order)]
         return 5, len(value), tuple(pairs)
     return (2, value)
 
