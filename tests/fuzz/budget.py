@@ -26,3 +26,9 @@ def budget(examples: int, *, by_seed: bool = False) -> settings:
         derandomize=not EXAMPLES,
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
     )
+
+
+def parse_seeds(text: str) -> list[int]:
+    """Return the seeds that an argument such as `3,20-29` names."""
+    spans = [part.partition("-") for part in text.split(",")]
+    return [seed for first, _, last in spans for seed in range(int(first), int(last or first) + 1)]

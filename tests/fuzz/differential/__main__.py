@@ -9,6 +9,7 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.fuzz.budget import parse_seeds
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.servers import connect
 from tests.fuzz.differential.shrink import TRIES_MAX
@@ -17,14 +18,9 @@ from tests.postgres import temporary_postgres
 from txndb.tools.localcluster import LocalCluster
 
 
-def _seeds(text: str) -> list[int]:
-    spans = [part.partition("-") for part in text.split(",")]
-    return [seed for first, _, last in spans for seed in range(int(first), int(last or first) + 1)]
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description="Compare txndb with PostgreSQL on random statements.")
-    parser.add_argument("--seeds", type=_seeds, required=True, help="such as 7, 1-500 or 3,20-29")
+    parser.add_argument("--seeds", type=parse_seeds, required=True, help="such as 7, 1-500 or 3,20-29")
     parser.add_argument("--txndb", metavar="URL", help="a running txndb; by default one node is started")
     parser.add_argument(
         "--postgres", metavar="URL", help="a running PostgreSQL 15; by default one is started"

@@ -1,0 +1,63 @@
+"""Runs a range of seeds: `python -m tests.fuzz.concurrent --seeds 1-1000`. The exit status is 1 after a failure."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from contextlib import ExitStack
+
+from tests.fuzz.budget import parse_seeds
+from tests.fuzz.concurrent.generate import generate
+from tests.fuzz.concurrent.judge import UNJUDGED
+from tests.fuzz.concurrent.oracle import connect
+from tests.fuzz.concurrent.trial import TRIES_MAX, Trial
+from tests.postgres import temporary_postgres
+from txndb.sim.broken import BROKEN
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description="Compare txndb with PostgreSQL on random concurrent sessions."
+    )
+    parser.add_argument("--seeds", type=parse_seeds, required=True, help="such as 7, 1-500 or 3,20-29")
+    parser.add_argument(
+        "--postgres", metavar="URL", help="a running PostgreSQL 15; by default one is started"
+    )
+    parser.add_argument(
+        "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
+    )
+    parser.add_argument(
+        "--canary", action="append", default=[], choices=sorted(BROKEN), metavar="RULE", help="disable a rule"
+    )
+    parser.add_argument("--verbose", action="store_true", help="also print the histories that do not fail")
+    return parser.parse_args()
+
+
+def main() -> int:
+    options = _options()
+    verdicts: Counter[str] = Counter()
+    conflicts: Counter[str] = Counter()
+    failed = []
+    with ExitStack() as stack:
+        url = options.postgres or stack.enter_context(temporary_postgres())
+        oracle = stack.enter_context(connect(url))
+        for seed in options.seeds:
+            trial = Trial(oracle, generate(seed), options.canary)
+            verdicts[trial.verdict.kind] += 1
+            conflicts.update(trial.verdict.conflicts)
+            if trial.verdict.failure:
+                failed.append(seed)
+                trial = trial.shrunk(options.tries)
+            if trial.verdict.failure or trial.verdict.kind == UNJUDGED or options.verbose:
+                print(f"-- seed {seed}: {trial}\n", flush=True)
+    for title, counts in (("Seeds:", verdicts), ("Transactions that were not compared:", conflicts)):
+        print(title)
+        for kind, count in counts.most_common():
+            print(f"{count:8} {kind}")
+    print(f"{len(failed)} of {len(options.seeds)} seeds fail: {failed}")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

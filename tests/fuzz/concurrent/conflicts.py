@@ -1,0 +1,81 @@
+"""Checks that each transaction which lost a conflict had a cause that docs/reference/isolation.md gives."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from tests.fuzz.concurrent.oracle import Oracle
+from tests.fuzz.concurrent.script import (
+    CONTROL,
+    DEADLOCK,
+    LOCK_NOT_AVAILABLE,
+    SERIALIZABLE,
+    Event,
+    History,
+    Script,
+    is_migration,
+)
+
+_DETECTION_US: Final = 1000
+"""The other statements of a deadlock may finish this long before the victim's client has rolled back."""
+
+
+def rivals(history: History, session: str, start_us: int, end_us: int) -> list[list[Event]]:
+    """Return the transactions of other clients that were open at some time in the interval."""
+    return [
+        transaction
+        for transaction in history.transactions()
+        if transaction[0].step.session not in (session, CONTROL)
+        and transaction[0].start_us < end_us
+        and start_us < transaction[-1].end_us
+    ]
+
+
+def cause_of_conflict(
+    oracle: Oracle, script: Script, history: History, transaction: list[Event]
+) -> str | None:
+    """Return why the transaction's last statement was allowed to fail, or None if it was not."""
+    failed = transaction[-1]
+    session = failed.step.session
+    if failed.reply.sqlstate == LOCK_NOT_AVAILABLE:
+        has_rival = rivals(history, session, failed.start_us, failed.end_us)
+        return (
+            "NOWAIT failed beside an open transaction" if has_rival and "NOWAIT" in failed.step.sql else None
+        )
+    others = rivals(history, session, transaction[0].start_us, failed.end_us)
+    if not others:
+        return None
+    if script.isolation == SERIALIZABLE:
+        return None if failed.reply.sqlstate == DEADLOCK else "a serializable transaction was aborted"
+    if any(map(is_migration, [transaction, *others])):
+        return "a conflict with a migration aborted a transaction"
+    if failed.reply.sqlstate != DEADLOCK:
+        return None
+    if _deadlocks_in_postgres(oracle, script, history, failed):
+        return "PostgreSQL deadlocks too"
+    # Statements may lock more than in PostgreSQL, and in another order. But COMMIT has no reason to wait.
+    waiting = [
+        event
+        for other in others
+        for event in other
+        if event.start_us < failed.end_us < event.end_us + _DETECTION_US and event.step.sql != "COMMIT"
+    ]
+    return (
+        "two waiting statements deadlocked only in txndb" if waiting and failed.step.sql != "COMMIT" else None
+    )
+
+
+def _deadlocks_in_postgres(oracle: Oracle, script: Script, history: History, victim: Event) -> bool:
+    moments = [(event.start_us, event) for event in history.events]
+    for transaction in history.transactions():
+        last = transaction[-1]
+        if last.reply.sqlstate or len(transaction) == 1:
+            ending = replace(last.step, sql="ROLLBACK" if last.reply.sqlstate else "COMMIT")
+            moments.append((last.end_us, replace(last, step=ending)))
+    oracle.reset(script)
+    for time_us, event in sorted(moments, key=lambda moment: moment[0]):
+        if time_us >= victim.end_us or event.step.session in oracle.waiting:
+            break
+        oracle.send(event)
+    return oracle.is_deadlocked()

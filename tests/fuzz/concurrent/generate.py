@@ -1,0 +1,164 @@
+"""Draws a script from a seed.
+
+There are few rows, and each seed uses only a few families of statements, so that the sessions often conflict.
+"""
+
+from __future__ import annotations
+
+import itertools
+from random import Random
+from typing import Final
+
+from tests.fuzz.concurrent import statements
+from tests.fuzz.concurrent.script import CLIENTS, CONTROL, READ_COMMITTED, SERIALIZABLE, Script, Step
+
+_ACTIONS: Final = ("", "ON DELETE CASCADE ON UPDATE CASCADE", "ON DELETE SET NULL")
+_FINAL_QUERIES: Final = (
+    "SELECT k, u, v FROM items",
+    "SELECT k, u FROM items WHERE u BETWEEN 0 AND 99999",
+    "SELECT k, v FROM items WHERE v BETWEEN 0 AND 99999",
+    "TABLE details",
+    "TABLE children",
+    "TABLE archive",
+    "TABLE counter",
+    "TABLE links",
+)
+
+
+def generate(seed: int) -> Script:
+    return _Generator(Random(seed)).script()
+
+
+class _Generator:
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
+        self._values = itertools.count(10)
+        self._transactions = itertools.count(1)
+        self._rows = rng.randint(2, 3)
+        self._is_partitioned = rng.random() < 0.2
+        self._unique_column = "k" if self._is_partitioned else "u"
+        self._referenced = rng.choice(("k", self._unique_column, self._unique_column))
+        self._action = rng.choice(_ACTIONS)
+        self._pause_share = rng.choice((0, 0.2, 0.6))
+        self._families = rng.sample(list(statements.FAMILIES), rng.randint(2, 3))
+
+    def script(self) -> Script:
+        rng = self._rng
+        clients = CLIENTS[: rng.randint(2, 3)]
+        sessions = []
+        if rng.random() < 0.35:
+            self._families.append("writes")
+            sessions.append(self._migration(clients[0]))
+        for client in clients[len(sessions) :]:
+            sessions.append([step for _ in range(rng.randint(2, 3)) for step in self._transaction(client)])
+        tables = self._tables()
+        violations = [
+            f"SELECT {column} + 0 FROM items GROUP BY 1 HAVING count({column}) > 1"
+            for column in sorted({"k", self._unique_column})
+        ]
+        if "references" in self._families and rng.random() < 0.8:
+            tables.append(self._fill(statements.FOREIGN_KEY))
+            violations.append(self._fill(statements.VIOLATIONS[statements.FOREIGN_KEY]))
+        has_split = not self._is_partitioned and rng.random() < 0.4
+        return Script(
+            isolation=READ_COMMITTED if rng.random() < 0.7 else SERIALIZABLE,
+            nodes=tuple(rng.randint(1, 3) for _ in clients),
+            tables=tuple(tables),
+            extras=tuple(self._extras()),
+            splits=("ALTER TABLE items SPLIT AT VALUES (2)",) if has_split else (),
+            violations=tuple(violations),
+            final_queries=_FINAL_QUERIES,
+            steps=tuple(self._interleave(sessions)),
+        )
+
+    def _tables(self) -> list[str]:
+        items = ["CREATE TABLE items (k int PRIMARY KEY, u int UNIQUE, v int)"]
+        if self._is_partitioned:
+            items = [
+                "CREATE TABLE items (k int PRIMARY KEY, u int, v int) PARTITION BY LIST (k)",
+                "CREATE TABLE some_items PARTITION OF items FOR VALUES IN (1, 3)",
+                "CREATE TABLE other_items PARTITION OF items DEFAULT",
+            ]
+        return [
+            *items,
+            "CREATE TABLE details (k int PRIMARY KEY, body int)",
+            "CREATE TABLE children (k int PRIMARY KEY, item int)",
+            "CREATE TABLE archive (k int, v int)",
+            "CREATE TABLE counter AS SELECT 0 AS n",
+        ]
+
+    def _extras(self) -> list[str]:
+        keys = range(1, self._rows + 1)
+        extras = [f"INSERT INTO items VALUES ({key}, {key}, {key})" for key in keys]
+        extras.append("INSERT INTO details SELECT k, v FROM items")
+        extras.append("INSERT INTO children SELECT 1, k FROM items WHERE k = 2")
+        for columns in ("items (v)", "children (item)"):
+            if self._rng.random() < 0.3:
+                extras.append(f"CREATE INDEX ON {columns}")
+        if self._rng.random() < 0.3:
+            events, body = self._rng.choice(statements.TRIGGERS)
+            extras.append(f"CREATE FUNCTION react() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {body}; END'")
+            extras.append(f"CREATE TRIGGER react {events} ON items FOR EACH ROW EXECUTE FUNCTION react()")
+        return extras
+
+    def _migration(self, client: str) -> list[Step]:
+        number = next(self._transactions)
+        templates = self._rng.choice(statements.MIGRATIONS)
+        if len(templates) > 1 or self._rng.random() < 0.5:
+            templates = ("BEGIN", *templates, "COMMIT")
+        steps = []
+        for template in templates:
+            violations = self._fill(statements.VIOLATIONS.get(template, ""))
+            steps.append(Step(client, number, self._fill(template), violations=violations))
+        return steps
+
+    def _transaction(self, client: str) -> list[Step]:
+        rng = self._rng
+        number = next(self._transactions)
+        if rng.random() < 0.5:
+            return self._statement(client, number)
+        steps = [Step(client, number, "BEGIN")]
+        for _ in range(rng.randint(1, 3)):
+            statement = self._statement(client, number)
+            if rng.random() < 0.1:
+                statement.insert(0, Step(client, number, "SAVEPOINT s"))
+                statement.append(Step(client, number, "ROLLBACK TO s"))
+            steps += statement
+        return [*steps, Step(client, number, "COMMIT" if rng.random() < 0.9 else "ROLLBACK")]
+
+    def _statement(self, client: str, number: int) -> list[Step]:
+        """Return a statement. If it pauses after it has taken its snapshot, the step that resumes it follows."""
+        rng = self._rng
+        template = rng.choice(statements.FAMILIES[rng.choice(self._families)])
+        where = self._fill(rng.choice(statements.CONDITIONS))
+        if "{where}" not in template or rng.random() >= self._pause_share:
+            return [Step(client, number, self._fill(template, where))]
+        lock = next(self._transactions)
+        where += f" AND pg_advisory_xact_lock_shared({lock} + 0 * k)::text = ''"
+        return [
+            Step(client, number, self._fill(template, where)),
+            Step(CONTROL, lock, f"SELECT pg_advisory_unlock({lock})::int", resumes=lock),
+        ]
+
+    def _fill(self, template: str, where: str = "") -> str:
+        rng = self._rng
+        value = next(self._values)
+        return template.format(
+            where=where,
+            value=value,
+            key=rng.randint(1, self._rows),
+            new_key=rng.choice((rng.randint(1, self._rows), self._rows + 1, value)),
+            unique=rng.choice((1, 2, self._rows + 1, value, "NULL")),
+            strength=rng.choice(statements.STRENGTHS),
+            unique_column=self._unique_column,
+            referenced=self._referenced,
+            action=self._action,
+        ).strip()
+
+    def _interleave(self, sessions: list[list[Step]]) -> list[Step]:
+        """Merge the sessions' steps. Commits and resumptions tend to come late, so that more happens before them."""
+        steps = []
+        while sessions := [session for session in sessions if session]:
+            weights = [1 if session[0].resumes or session[0].sql == "COMMIT" else 3 for session in sessions]
+            steps.append(self._rng.choices(sessions, weights)[0].pop(0))
+        return steps

@@ -1,0 +1,138 @@
+"""Decides whether a history is correct. docs/development/testing.md states the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from tests.fuzz.concurrent.conflicts import cause_of_conflict, rivals
+from tests.fuzz.concurrent.oracle import Oracle
+from tests.fuzz.concurrent.orders import TooManyOrdersError, Unit, replay, search
+from tests.fuzz.concurrent.script import (
+    CONFLICTS,
+    CONTROL,
+    SERIALIZABLE,
+    Event,
+    History,
+    Reply,
+    Script,
+    is_committed,
+    is_migration,
+)
+
+SERIAL: Final = "equal to a serial order"
+SAME: Final = "equal for the same interleaving"
+RESTARTED: Final = "equal with waiting statements sent later"
+MIGRATED: Final = "equal with the migration at its commit"
+SKIPPED: Final = "equal given the rows that SKIP LOCKED chose"
+UNJUDGED: Final = "unjudged, because there are too many orders"
+FAILED: Final = "failed"
+
+
+@dataclass(frozen=True)
+class Verdict:
+    kind: str
+    failure: str = ""
+    """The kind of failure, followed by a colon and the details."""
+    conflicts: tuple[str, ...] = ()
+    """The cause for each transaction that lost a conflict. Such transactions are left out of the comparison."""
+
+
+def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
+    if history.failure:
+        return Verdict(FAILED, history.failure)
+    compared = []
+    causes = []
+    for transaction in history.transactions():
+        reply = transaction[-1].reply
+        if reply.sqlstate in CONFLICTS:
+            cause = cause_of_conflict(oracle, script, history, transaction)
+            if cause is None:
+                return Verdict(FAILED, f"An error has no documented cause: {reply}")
+            causes.append(cause)
+        elif reply.tag == "ROLLBACK" and _overlaps_migration(history, transaction):
+            causes.append("a transaction rolled back, and a migration may have aborted it before")
+        else:
+            compared.append(transaction)
+    verdict = _compare(oracle, script, compared)
+    if verdict.kind in (FAILED, UNJUDGED):
+        pinned = [list(_pin_chosen_rows(script, history, transaction)) for transaction in compared]
+        if pinned != compared:
+            verdict = _compare(oracle, script, pinned)
+            if verdict.kind not in (FAILED, UNJUDGED):
+                verdict = Verdict(SKIPPED)
+    return replace(verdict, conflicts=tuple(causes))
+
+
+def _overlaps_migration(history: History, transaction: list[Event]) -> bool:
+    first = transaction[0]
+    return any(map(is_migration, rivals(history, first.step.session, first.start_us, transaction[-1].end_us)))
+
+
+def _compare(oracle: Oracle, script: Script, transactions: list[list[Event]]) -> Verdict:
+    blocks = [_as_block(transaction) for transaction in transactions]
+    if script.isolation == SERIALIZABLE:
+        kind = SERIAL
+        script = replace(script, steps=())  # Nothing pauses in a serial order.
+        units = [
+            Unit(block, block[0].start_us, block[-1].end_us) for block in blocks if not block[0].step.resumes
+        ]
+    else:
+        units = [unit for block in blocks for unit in _read_committed_units(block, blocks)]
+        has_migration = any(map(is_migration, blocks))
+        kind = MIGRATED if has_migration else RESTARTED
+        if replay(oracle, script, sorted(units, key=_original_moment_us)) is None:
+            return Verdict(MIGRATED if has_migration else SAME)
+    try:
+        mismatch = search(oracle, script, units)
+    except TooManyOrdersError:
+        return Verdict(UNJUDGED)
+    if mismatch is None:
+        return Verdict(kind)
+    return Verdict(FAILED, f"No order gives these results: in the closest, {mismatch.description}")
+
+
+def _as_block(transaction: list[Event]) -> list[Event]:
+    """Drop BEGIN, which the oracle sends itself. Add a COMMIT to an autocommit statement, because one that waits
+    commits later than it takes its snapshot."""
+    first = transaction[0]
+    if first.reply.sqlstate or first.step.session == CONTROL:
+        return transaction
+    if first.step.sql == "BEGIN":
+        return transaction[1:]
+    return [first, replace(first, step=replace(first.step, sql="COMMIT"), reply=Reply(tag="COMMIT"))]
+
+
+def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list[Unit]:
+    """A statement may restart until it ends (K11). A migration acts as if all of it ran at its commit (D11)."""
+    if not is_migration(block):
+        return [Unit([event], event.start_us, event.end_us) for event in block]
+    first = block[0]
+    last = block[-1]
+    is_outlasted = any(other[0].start_us < last.end_us < other[-1].end_us for other in blocks)
+    if "REFERENCES" in first.step.sql and is_committed(block) and is_outlasted:
+        # Only PostgreSQL waits for all writers of the referenced table, so it may create the constraint before them.
+        return [Unit([first, last], 0, last.end_us), Unit(block[1:], last.start_us, last.end_us)]
+    return [Unit(block, last.start_us, last.end_us)]
+
+
+def _original_moment_us(unit: Unit) -> int:
+    return unit.end_us if unit.events[-1].step.sql == "COMMIT" else unit.start_us
+
+
+def _pin_chosen_rows(script: Script, history: History, transaction: list[Event]) -> Iterator[Event]:
+    """Restrict each SKIP LOCKED statement to the keys that it returned, if another transaction was open meanwhile.
+
+    That transaction may have locked more than in PostgreSQL, or be absent from the replay. At SERIALIZABLE it may also
+    write later, because only the returned rows are locked. These still have to be free, match the condition and come
+    from one snapshot."""
+    for event in transaction:
+        step = event.step
+        end_us = transaction[-1].end_us if script.isolation == SERIALIZABLE else event.end_us
+        is_contended = "SKIP LOCKED" in step.sql and rivals(history, step.session, event.start_us, end_us)
+        if is_contended and not event.reply.sqlstate:
+            keys = [row[0] for row in event.reply.rows]
+            sql = step.sql.replace(" ORDER BY", f" AND k = ANY (ARRAY{keys}::int[]) ORDER BY")
+            step = replace(step, sql=sql)
+        yield replace(event, step=step)

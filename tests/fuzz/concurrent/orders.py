@@ -1,0 +1,126 @@
+"""Searches for an order of a history's events in which PostgreSQL gives all of txndb's replies.
+
+An order has to respect real time: what had ended in txndb before a statement began must have ended in PostgreSQL too.
+So a statement that fails to wait for a lock is noticed, even if its result is right.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from tests.fuzz.concurrent.oracle import Oracle
+from tests.fuzz.concurrent.script import Event, Script
+
+REPLAYS_MAX: Final = 400
+
+
+class TooManyOrdersError(Exception):
+    """The search gave up before it had tried every order."""
+
+
+@dataclass(frozen=True, eq=False)
+class Unit:
+    """Events of one session that are sent together, at some moment between `start_us` and `end_us`."""
+
+    events: Sequence[Event]
+    start_us: int
+    end_us: int
+
+    @property
+    def session(self) -> str:
+        return self.events[0].step.session
+
+
+@dataclass(frozen=True)
+class Mismatch:
+    position: int
+    """The position in the order of the unit at which the replay failed."""
+    description: str
+
+
+def replay(oracle: Oracle, script: Script, order: Sequence[Unit]) -> Mismatch | None:
+    """Return the first difference between PostgreSQL's replies in this order and txndb's."""
+    attempt = _Replay(oracle, script)
+    if mismatch := attempt.send(order):
+        return mismatch
+    for unit, position in attempt.early_violations.items():
+        for command in ("COMMIT", "ROLLBACK"):
+            check = _Replay(oracle, script)
+            check.send(order[: order.index(unit)])
+            oracle.end_other_transactions(unit.session, command)
+            if check.send([unit]):
+                sql = unit.events[-1].step.sql
+                return Mismatch(position, f"PostgreSQL waits, and after a {command} it accepts {sql}")
+    return None
+
+
+class _Replay:
+    def __init__(self, oracle: Oracle, script: Script) -> None:
+        oracle.reset(script)
+        self._oracle = oracle
+        self._latest: dict[str, Unit] = {}
+        self.early_violations: dict[Unit, int] = {}
+        """The units that violated a constraint in txndb while they still waited in PostgreSQL, each with the position
+        at which it was canceled. They have to fail however the open transactions end."""
+
+    def send(self, order: Sequence[Unit]) -> Mismatch | None:
+        for position, unit in enumerate(order):
+            for event in unit.events:
+                if difference := self._send_event(position, unit, event):
+                    return Mismatch(position, difference)
+        return None
+
+    def _send_event(self, position: int, unit: Unit, event: Event) -> str | None:
+        oracle = self._oracle
+        replies = []
+        for blocked in self._overdue(unit):
+            if blocked.session in oracle.waiting and blocked.events[-1].reply.violates_constraint:
+                self.early_violations[blocked] = position
+                replies += oracle.cancel(blocked.session)
+        if overdue := self._overdue(unit):
+            step = oracle.waiting[overdue[0].session].step
+            return f"PostgreSQL still waits in {step.session}: {step.sql}"
+        if unit not in self.early_violations:
+            self._latest[unit.session] = unit
+            replies += oracle.send(event)
+        for answered, reply in replies:
+            if not reply.agrees_with(answered.reply):
+                return f"PostgreSQL answers {reply} to {answered.step.session}: {answered.step.sql}"
+        return None
+
+    def _overdue(self, unit: Unit) -> list[Unit]:
+        """Return the units that are blocked although they have to end before this one goes on."""
+        blocked = [self._latest[session] for session in self._oracle.waiting]
+        return [other for other in blocked if other.session == unit.session or other.end_us < unit.start_us]
+
+
+def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | None:
+    """Return None if some order agrees, or else the mismatch of the order that got furthest.
+
+    The first order has each unit at the moment at which it ended. No order repeats a prefix that has failed."""
+    failed: set[tuple[Unit, ...]] = set()
+    mismatches = []
+    for order in _orders((), sorted(units, key=lambda unit: unit.end_us), failed):
+        if len(mismatches) == REPLAYS_MAX:
+            raise TooManyOrdersError
+        mismatch = replay(oracle, script, order)
+        if mismatch is None:
+            return None
+        mismatches.append(mismatch)
+        failed.update(order[: last + 1] for last in range(mismatch.position, len(order)))
+    return max(mismatches, key=lambda mismatch: mismatch.position)
+
+
+def _orders(
+    prefix: tuple[Unit, ...], rest: list[Unit], failed: set[tuple[Unit, ...]]
+) -> Iterator[tuple[Unit, ...]]:
+    if not rest:
+        yield prefix
+    next_units: dict[str, Unit] = {}
+    for unit in rest:
+        next_units.setdefault(unit.session, unit)
+    for unit in next_units.values():
+        if prefix not in failed and unit.start_us <= rest[0].end_us:
+            yield from _orders((*prefix, unit), [other for other in rest if other is not unit], failed)

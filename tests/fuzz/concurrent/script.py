@@ -1,0 +1,124 @@
+"""A script of interleaved sessions, and the history of what happened when txndb ran it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+READ_COMMITTED: Final = "read committed"
+SERIALIZABLE: Final = "serializable"
+CLIENTS: Final = ("a", "b", "c")
+CONTROL: Final = "control"
+"""The session that creates the tables, resumes paused statements and reads the final state."""
+SERIALIZATION_FAILURE: Final = "40001"
+DEADLOCK: Final = "40P01"
+LOCK_NOT_AVAILABLE: Final = "55P03"
+CONFLICTS: Final = (SERIALIZATION_FAILURE, DEADLOCK, LOCK_NOT_AVAILABLE)
+
+
+@dataclass(frozen=True)
+class Step:
+    session: str
+    transaction: int
+    sql: str
+    resumes: int = 0
+    """The advisory lock that this step releases. The control session holds it from the start."""
+    violations: str = ""
+    """A query for the rows that violate the constraint which this step creates."""
+
+    @property
+    def is_ddl(self) -> bool:
+        return self.sql.startswith(("ALTER", "CREATE", "DROP", "TRUNCATE"))
+
+
+@dataclass(frozen=True)
+class Script:
+    isolation: str
+    nodes: tuple[int, ...]
+    """The node to which each client connects."""
+    tables: tuple[str, ...]
+    extras: tuple[str, ...]
+    """The rows, indexes and triggers, which shrinking may leave out."""
+    splits: tuple[str, ...]
+    """The statements that split ranges, which only txndb runs."""
+    violations: tuple[str, ...]
+    """Queries for the rows that violate the tables' constraints."""
+    final_queries: tuple[str, ...]
+    steps: tuple[Step, ...]
+
+    @property
+    def pauses(self) -> list[str]:
+        return [f"SELECT pg_advisory_lock({step.resumes})" for step in self.steps if step.resumes]
+
+
+@dataclass(frozen=True)
+class Reply:
+    """The answer to a statement. Rows are compared as a multiset."""
+
+    sqlstate: str = ""
+    tag: str = ""
+    rows: tuple[tuple[int | None, ...], ...] = ()
+    message: str = field(default="", compare=False)
+
+    @classmethod
+    def of_rows(cls, tag: str, rows: Iterable[Iterable[int | bytes | None]]) -> Reply:
+        numbers = [tuple(None if value is None else int(value) for value in row) for row in rows]
+        return cls(tag=tag, rows=tuple(sorted(numbers, key=repr)))
+
+    @property
+    def violates_constraint(self) -> bool:
+        return self.sqlstate.startswith("23")
+
+    def agrees_with(self, other: Reply) -> bool:
+        """SQL leaves open which of several violated constraints is reported."""
+        return self == other or (self.violates_constraint and other.violates_constraint)
+
+    def __str__(self) -> str:
+        if self.sqlstate:
+            return f"{self.sqlstate} {self.message}"
+        return " ".join([self.tag, *map(str, self.rows)])
+
+
+@dataclass(frozen=True)
+class Event:
+    """A step that txndb ran. After an error, the client rolled back before `end_us`."""
+
+    step: Step
+    reply: Reply
+    start_us: int
+    end_us: int
+
+
+@dataclass
+class History:
+    events: list[Event] = field(default_factory=list)
+    """The events in the order in which they started."""
+    failure: str = ""
+    """A fault that needs no comparison, such as a violated constraint."""
+
+    def transactions(self) -> list[list[Event]]:
+        grouped: dict[int, list[Event]] = {}
+        for event in self.events:
+            grouped.setdefault(event.step.transaction, []).append(event)
+        return list(grouped.values())
+
+    def __str__(self) -> str:
+        lines = []
+        for event in self.events:
+            statement = f"{event.step.session}: {event.step.sql};"
+            if any(event.start_us < other.start_us < event.end_us for other in self.events):
+                lines.append((event.start_us, f"{statement}  -- waits"))
+                lines.append((event.end_us, f"-- {event.step.session} gets {event.reply}"))
+            else:
+                lines.append((event.start_us, f"{statement}  -- {event.reply}"))
+        return "\n".join(line for _, line in sorted(lines))
+
+
+def is_committed(transaction: list[Event]) -> bool:
+    last = transaction[-1].reply
+    return not last.sqlstate and last.tag != "ROLLBACK"
+
+
+def is_migration(transaction: list[Event]) -> bool:
+    return any(event.step.is_ddl for event in transaction)

@@ -1,0 +1,80 @@
+"""Runs and judges a script, and shrinks it if it fails."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from tests.fuzz.concurrent.cluster import run_script
+from tests.fuzz.concurrent.judge import judge
+from tests.fuzz.concurrent.oracle import Oracle
+from tests.fuzz.concurrent.script import CLIENTS, Script, Step
+
+TRIES_MAX: Final = 100
+
+
+class Trial:
+    def __init__(self, oracle: Oracle, script: Script, canaries: Sequence[str] = ()) -> None:
+        self._oracle = oracle
+        self._canaries = canaries
+        self.script = script
+        self.history = run_script(script, canaries)
+        self.verdict = judge(oracle, script, self.history)
+
+    def shrunk(self, tries: int = TRIES_MAX) -> Trial:
+        """Return the smallest trial with the same kind of failure that so many tries find."""
+        kind = self.verdict.failure.partition(":")[0]
+        smallest = self
+        previous = None
+        while smallest is not previous:
+            previous = smallest
+            for part in _removable_parts(previous.script):
+                script = _without(smallest.script, part)
+                if script == smallest.script:
+                    continue
+                if not tries:
+                    return smallest
+                tries -= 1
+                trial = Trial(self._oracle, script, self._canaries)
+                if trial.verdict.failure.partition(":")[0] == kind:
+                    smallest = trial
+        return smallest
+
+    def __str__(self) -> str:
+        script = self.script
+        nodes = ", ".join(
+            f"{client} on node {node}" for client, node in zip(CLIENTS, script.nodes, strict=False)
+        )
+        lines = [
+            self.verdict.failure or self.verdict.kind,
+            f"-- The sessions run at {script.isolation}: {nodes}.",
+        ]
+        lines += [f"{sql};" for sql in (*script.tables, *script.extras, *script.splits, *script.pauses)]
+        return "\n".join([*lines, str(self.history)])
+
+
+def _removable_parts(script: Script) -> Iterator[Sequence[Step | str]]:
+    """Yield sessions, transactions, statements and parts of the setup, in that order.
+
+    A migration stays whole, because D11 covers only the statements that follow its DDL."""
+    steps = script.steps
+    for session in dict.fromkeys(step.session for step in steps):
+        yield [step for step in steps if step.session == session]
+    for number in dict.fromkeys(step.transaction for step in reversed(steps)):
+        yield [step for step in steps if step.transaction == number]
+    migrations = {step.transaction for step in steps if step.is_ddl}
+    for step in reversed(steps):
+        if step.transaction not in migrations and step.sql not in ("BEGIN", "COMMIT", "ROLLBACK"):
+            yield [step]
+    for sql in reversed((*script.extras, *script.splits)):
+        yield [sql]
+
+
+def _without(script: Script, part: Sequence[Step | str]) -> Script:
+    return replace(
+        script,
+        steps=tuple(step for step in script.steps if step not in part),
+        extras=tuple(sql for sql in script.extras if sql not in part),
+        splits=tuple(sql for sql in script.splits if sql not in part),
+    )
