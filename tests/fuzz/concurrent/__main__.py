@@ -9,7 +9,6 @@ from contextlib import ExitStack
 
 from tests.fuzz.budget import parse_seeds
 from tests.fuzz.concurrent.generate import generate
-from tests.fuzz.concurrent.judge import UNJUDGED
 from tests.fuzz.concurrent.oracle import connect
 from tests.fuzz.concurrent.trial import TRIES_MAX, Trial
 from tests.postgres import temporary_postgres
@@ -49,7 +48,7 @@ def main() -> int:
             if trial.verdict.failure:
                 failed.append(seed)
                 trial = trial.shrunk(options.tries)
-            if trial.verdict.failure or trial.verdict.kind == UNJUDGED or options.verbose:
+            if trial.verdict.failure or options.verbose:
                 print(f"-- seed {seed}: {trial}\n", flush=True)
     for title, counts in (("Seeds:", verdicts), ("Transactions that were not compared:", conflicts)):
         print(title)

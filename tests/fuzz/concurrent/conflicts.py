@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 from tests.fuzz.concurrent.oracle import Oracle
 from tests.fuzz.concurrent.script import (
     CONTROL,
     DEADLOCK,
     LOCK_NOT_AVAILABLE,
+    REPLY_DELAY_US,
     SERIALIZABLE,
     Event,
     History,
     Script,
     is_migration,
 )
-
-_DETECTION_US: Final = 1000
-"""The other statements of a deadlock may finish this long before the victim's client has rolled back."""
 
 
 def rivals(history: History, session: str, start_us: int, end_us: int) -> list[list[Event]]:
@@ -59,7 +56,7 @@ def cause_of_conflict(
         event
         for other in others
         for event in other
-        if event.start_us < failed.end_us < event.end_us + _DETECTION_US and event.step.sql != "COMMIT"
+        if event.start_us < failed.end_us < event.end_us + REPLY_DELAY_US and event.step.sql != "COMMIT"
     ]
     return (
         "two waiting statements deadlocked only in txndb" if waiting and failed.step.sql != "COMMIT" else None

@@ -39,8 +39,10 @@ class _Generator:
         self._unique_column = "k" if self._is_partitioned else "u"
         self._referenced = rng.choice(("k", self._unique_column, self._unique_column))
         self._action = rng.choice(_ACTIONS)
-        self._pause_share = rng.choice((0, 0.2, 0.6))
-        self._families = rng.sample(list(statements.FAMILIES), rng.randint(2, 3))
+        self._pause_share = rng.choice((0, 0.3, 0.7))
+        self._families = rng.sample(list(statements.FAMILIES), rng.choice((1, 1, 2, 3)))
+        if self._families in (["queries"], ["row locks"]):
+            self._families.append("writes to two tables")
 
     def script(self) -> Script:
         rng = self._rng
@@ -50,7 +52,7 @@ class _Generator:
             self._families.append("writes")
             sessions.append(self._migration(clients[0]))
         for client in clients[len(sessions) :]:
-            sessions.append([step for _ in range(rng.randint(2, 3)) for step in self._transaction(client)])
+            sessions.append([step for _ in range(rng.randint(2, 4)) for step in self._transaction(client)])
         tables = self._tables()
         violations = [
             f"SELECT {column} + 0 FROM items GROUP BY 1 HAVING count({column}) > 1"
@@ -148,7 +150,7 @@ class _Generator:
             value=value,
             key=rng.randint(1, self._rows),
             new_key=rng.choice((rng.randint(1, self._rows), self._rows + 1, value)),
-            unique=rng.choice((1, 2, self._rows + 1, value, "NULL")),
+            unique=rng.choice((1, 1, 2, 2, self._rows + 1, value, "NULL")),
             strength=rng.choice(statements.STRENGTHS),
             unique_column=self._unique_column,
             referenced=self._referenced,
@@ -159,6 +161,6 @@ class _Generator:
         """Merge the sessions' steps. Commits and resumptions tend to come late, so that more happens before them."""
         steps = []
         while sessions := [session for session in sessions if session]:
-            weights = [1 if session[0].resumes or session[0].sql == "COMMIT" else 3 for session in sessions]
+            weights = [1 if session[0].resumes or session[0].sql == "COMMIT" else 5 for session in sessions]
             steps.append(self._rng.choices(sessions, weights)[0].pop(0))
         return steps

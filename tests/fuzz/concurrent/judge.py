@@ -12,6 +12,7 @@ from tests.fuzz.concurrent.orders import TooManyOrdersError, Unit, replay, searc
 from tests.fuzz.concurrent.script import (
     CONFLICTS,
     CONTROL,
+    REPLY_DELAY_US,
     SERIALIZABLE,
     Event,
     History,
@@ -28,6 +29,7 @@ MIGRATED: Final = "equal with the migration at its commit"
 SKIPPED: Final = "equal given the rows that SKIP LOCKED chose"
 UNJUDGED: Final = "unjudged, because there are too many orders"
 FAILED: Final = "failed"
+NO_ORDER: Final = "No order was found that gives these results"
 
 
 @dataclass(frozen=True)
@@ -56,11 +58,11 @@ def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
         else:
             compared.append(transaction)
     verdict = _compare(oracle, script, compared)
-    if verdict.kind in (FAILED, UNJUDGED):
+    if verdict.failure:
         pinned = [list(_pin_chosen_rows(script, history, transaction)) for transaction in compared]
         if pinned != compared:
             verdict = _compare(oracle, script, pinned)
-            if verdict.kind not in (FAILED, UNJUDGED):
+            if not verdict.failure:
                 verdict = Verdict(SKIPPED)
     return replace(verdict, conflicts=tuple(causes))
 
@@ -87,10 +89,10 @@ def _compare(oracle: Oracle, script: Script, transactions: list[list[Event]]) ->
     try:
         mismatch = search(oracle, script, units)
     except TooManyOrdersError:
-        return Verdict(UNJUDGED)
+        return Verdict(UNJUDGED, f"{NO_ORDER}: the search gave up")
     if mismatch is None:
         return Verdict(kind)
-    return Verdict(FAILED, f"No order gives these results: in the closest, {mismatch.description}")
+    return Verdict(FAILED, f"{NO_ORDER}: in the closest, {mismatch.description}")
 
 
 def _as_block(transaction: list[Event]) -> list[Event]:
@@ -101,7 +103,8 @@ def _as_block(transaction: list[Event]) -> list[Event]:
         return transaction
     if first.step.sql == "BEGIN":
         return transaction[1:]
-    return [first, replace(first, step=replace(first.step, sql="COMMIT"), reply=Reply(tag="COMMIT"))]
+    start_us = first.start_us if first.step.is_ddl else max(first.start_us, first.end_us - REPLY_DELAY_US)
+    return [first, Event(replace(first.step, sql="COMMIT"), Reply(tag="COMMIT"), start_us, first.end_us)]
 
 
 def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list[Unit]:

@@ -15,6 +15,8 @@ SERIALIZATION_FAILURE: Final = "40001"
 DEADLOCK: Final = "40P01"
 LOCK_NOT_AVAILABLE: Final = "55P03"
 CONFLICTS: Final = (SERIALIZATION_FAILURE, DEADLOCK, LOCK_NOT_AVAILABLE)
+REPLY_DELAY_US: Final = 50_000
+"""A bound on the virtual time from the end of a transaction without DDL until its client has the reply."""
 
 
 @dataclass(frozen=True)

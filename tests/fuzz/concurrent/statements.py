@@ -12,6 +12,20 @@ INSERT: Final = "INSERT INTO items (k, u, v) VALUES ({new_key}, {unique}, {value
 CONDITIONS: Final = ("k = {key}", "k = {key}", "u = {key}", "k >= {key}", "v < 10", "v % 2 = 0", "true")
 STRENGTHS: Final = ("UPDATE", "UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 
+_WRITES_TO_TWO_TABLES: Final = (
+    f"WITH added AS ({INSERT} RETURNING k) INSERT INTO details SELECT k, {{value}} FROM added",
+    "WITH changed AS (UPDATE items SET v = v + {value} WHERE {where} RETURNING k) "
+    "UPDATE details SET body = body + {value} WHERE k IN (SELECT k FROM changed)",
+    "WITH gone AS (DELETE FROM items WHERE k = {key}), "
+    "added AS (INSERT INTO items (k, u, v) VALUES ({value}, {value}, 0)) INSERT INTO details VALUES ({value}, 0)",
+)
+# The keys always change. Otherwise the strength of PostgreSQL's lock would depend on whether there is a trigger.
+_KEY_CHANGES: Final = (
+    "UPDATE items SET u = {unique} WHERE k = {key} AND u IS DISTINCT FROM {unique}",
+    "UPDATE items SET k = {new_key} WHERE k = {key} AND k <> {new_key}",
+    "DELETE FROM items WHERE k = {key}",
+)
+
 FAMILIES: Final = {
     "queries": (
         "SELECT k, u, v FROM items WHERE {where}",
@@ -41,13 +55,7 @@ FAMILIES: Final = {
         "WITH changed AS (UPDATE items SET v = v + {value} WHERE {where} RETURNING k, v) "
         "SELECT k, items.v, changed.v FROM items FULL JOIN changed USING (k)",
     ),
-    "writes to two tables": (
-        f"WITH added AS ({INSERT} RETURNING k) INSERT INTO details SELECT k, {{value}} FROM added",
-        "WITH changed AS (UPDATE items SET v = v + {value} WHERE {where} RETURNING k) "
-        "UPDATE details SET body = body + {value} WHERE k IN (SELECT k FROM changed)",
-        "WITH gone AS (DELETE FROM items WHERE k = {key}), "
-        "added AS (INSERT INTO items (k, u, v) VALUES ({value}, {value}, 0)) INSERT INTO details VALUES ({value}, 0)",
-    ),
+    "writes to two tables": _WRITES_TO_TWO_TABLES,
     "row locks": (
         "SELECT k, v FROM items WHERE {where} ORDER BY k FOR {strength}",
         "SELECT k, v FROM items WHERE {where} ORDER BY k LIMIT 1 FOR {strength} NOWAIT",
@@ -63,6 +71,7 @@ FAMILIES: Final = {
         "ORDER BY k LIMIT 3 FOR UPDATE OF items SKIP LOCKED",
         "UPDATE items SET v = v + {value} "
         "WHERE k = (SELECT k FROM items WHERE {where} ORDER BY k LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING k, v",
+        *_WRITES_TO_TWO_TABLES,
     ),
     "upserts": (
         INSERT + " ON CONFLICT DO NOTHING",
@@ -70,13 +79,9 @@ FAMILIES: Final = {
         INSERT + " ON CONFLICT ({unique_column}) DO UPDATE SET v = items.v + excluded.v RETURNING k, v",
         "MERGE INTO items USING (VALUES ({key})) source (id) ON k = id WHEN MATCHED THEN UPDATE SET v = v + {value} "
         "WHEN NOT MATCHED THEN INSERT (k, u, v) VALUES (id, {unique}, {value})",
+        *_KEY_CHANGES,
     ),
-    # The keys always change. Otherwise the strength of PostgreSQL's lock would depend on whether there is a trigger.
-    "key changes": (
-        "UPDATE items SET u = {unique} WHERE k = {key} AND u IS DISTINCT FROM {unique}",
-        "UPDATE items SET k = {new_key} WHERE k = {key} AND k <> {new_key}",
-        "DELETE FROM items WHERE k = {key}",
-    ),
+    "key changes": _KEY_CHANGES,
     "references": (
         "INSERT INTO children VALUES ({value}, {key})",
         "UPDATE children SET item = {key} WHERE k = 1",

@@ -1,0 +1,103 @@
+"""Random concurrent sessions get results that PostgreSQL 15 gives too (`concurrent/`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.fuzz.budget import seeds
+from tests.fuzz.concurrent import judge
+from tests.fuzz.concurrent.cluster import run_script
+from tests.fuzz.concurrent.generate import generate
+from tests.fuzz.concurrent.oracle import Oracle, connect
+from tests.fuzz.concurrent.script import READ_COMMITTED, SERIALIZABLE, Event, History, Reply, Script, Step
+from tests.fuzz.concurrent.trial import Trial
+
+
+@pytest.fixture(scope="module")
+def oracle(postgres_url: str) -> Iterator[Oracle]:
+    with connect(postgres_url) as connected:
+        yield connected
+
+
+@pytest.mark.fuzz
+def test_seeds(oracle: Oracle) -> None:
+    kinds = set()
+    for seed in seeds(15):
+        trial = Trial(oracle, generate(seed))
+        if trial.verdict.failure:
+            pytest.fail(f"seed {seed}: {trial.shrunk()}", pytrace=False)
+        kinds.add(trial.verdict.kind)
+    assert kinds >= {judge.SERIAL, judge.SAME, judge.MIGRATED}
+
+
+def test_a_seed_always_has_the_same_history() -> None:
+    assert run_script(generate(1)) == run_script(generate(1))
+
+
+@pytest.mark.parametrize(("canary", "seed"), [("K11", 138), ("D11", 188), ("D11-parent", 214)])
+def test_a_canary_is_noticed(oracle: Oracle, canary: str, seed: int) -> None:
+    script = generate(seed)
+    assert Trial(oracle, script, [canary]).verdict.kind == judge.FAILED
+    assert not Trial(oracle, script).verdict.failure
+
+
+def test_a_failure_is_shrunk(oracle: Oracle) -> None:
+    trial = Trial(oracle, generate(214), ["D11-parent"])
+    shrunk = trial.shrunk(tries=12)
+    assert shrunk.verdict.failure.startswith("A constraint is violated")
+    assert len(shrunk.script.steps) < len(trial.script.steps)
+    assert len({step.transaction for step in shrunk.script.steps}) == 2
+
+
+def _failure(oracle: Oracle, isolation: str, *statements: tuple[str, str, Reply]) -> str:
+    """Judge an invented history, in which the sessions a and b have one transaction each and never wait."""
+    script = Script(
+        isolation=isolation,
+        nodes=(1, 1),
+        tables=("CREATE TABLE t (k int PRIMARY KEY)",),
+        extras=("INSERT INTO t VALUES (1), (2)",),
+        splits=(),
+        violations=(),
+        final_queries=(),
+        steps=(),
+    )
+    failed = {session for session, _, reply in statements if reply.sqlstate}
+    begins = [(session, "BEGIN", Reply(tag="BEGIN")) for session in "ab"]
+    commits = [(session, "COMMIT", Reply(tag="COMMIT")) for session in "ab" if session not in failed]
+    history = History()
+    for second, (session, sql, reply) in enumerate([*begins, *statements, *commits]):
+        start_us = second * 1_000_000
+        history.events.append(Event(Step(session, ord(session), sql), reply, start_us, start_us + 1))
+    return judge.judge(oracle, script, history).failure
+
+
+def test_write_skew_is_accepted_only_at_read_committed(oracle: Oracle) -> None:
+    skew = [
+        (session, f"DELETE FROM t WHERE k = {key} AND (SELECT count(*) FROM t) = 2", Reply(tag="DELETE 1"))
+        for key, session in enumerate("ab", 1)
+    ]
+    assert not _failure(oracle, READ_COMMITTED, *skew)
+    assert _failure(oracle, SERIALIZABLE, *skew).startswith(judge.NO_ORDER)
+
+
+@pytest.mark.parametrize(
+    ("sql", "reply", "expected"),
+    [
+        ("DELETE FROM t WHERE k = 1", Reply(tag="DELETE 0"), "still waits"),
+        ("INSERT INTO t VALUES (1)", Reply("23505"), "after a COMMIT it accepts"),
+        (
+            "SELECT k FROM t WHERE true ORDER BY k FOR UPDATE SKIP LOCKED",
+            Reply.of_rows("SELECT 1", [[1]]),
+            "SELECT 0",
+        ),
+        ("COMMIT", Reply("40P01"), "no documented cause"),
+        ("COMMIT", Reply("40001"), "no documented cause"),
+    ],
+)
+def test_a_wrong_reply_beside_an_open_delete_fails(
+    oracle: Oracle, sql: str, reply: Reply, expected: str
+) -> None:
+    delete = ("a", "DELETE FROM t WHERE k = 1", Reply(tag="DELETE 1"))
+    assert expected in _failure(oracle, READ_COMMITTED, delete, ("b", sql, reply))
