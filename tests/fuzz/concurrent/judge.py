@@ -109,10 +109,16 @@ def _as_block(transaction: list[Event]) -> list[Event]:
 
 def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list[Unit]:
     """A statement may restart until it ends (K11). A migration acts as if all of it ran at its commit (D11)."""
-    if not is_migration(block):
-        return [Unit([event], event.start_us, event.end_us) for event in block]
     first = block[0]
     last = block[-1]
+    is_autocommit = first.end_us == last.end_us
+    if is_autocommit and first.step.sql.startswith("SELECT") and " FOR " not in first.step.sql:
+        # The query does not hold up DDL while it pauses, as it would in PostgreSQL. So its replay does not pause.
+        sql = first.step.sql.replace("lock_shared(", "lock_shared(-")  # Nobody holds a negative key.
+        query = replace(first, step=replace(first.step, sql=sql))
+        return [Unit([query, *block[1:]], first.start_us, first.end_us)]
+    if not is_migration(block):
+        return [Unit([event], event.start_us, event.end_us) for event in block]
     is_outlasted = any(other[0].start_us < last.end_us < other[-1].end_us for other in blocks)
     if "REFERENCES" in first.step.sql and is_committed(block) and is_outlasted:
         # Only PostgreSQL waits for all writers of the referenced table, so it may create the constraint before them.
@@ -121,7 +127,7 @@ def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list
 
 
 def _original_moment_us(unit: Unit) -> int:
-    return unit.end_us if unit.events[-1].step.sql == "COMMIT" else unit.start_us
+    return unit.end_us if unit.events[0].step.sql == "COMMIT" or unit.events[0].step.is_ddl else unit.start_us
 
 
 def _pin_chosen_rows(script: Script, history: History, transaction: list[Event]) -> Iterator[Event]:

@@ -57,19 +57,20 @@ class Oracle:
         connection = self._sessions[session]
         if session != CONTROL and connection.info.transaction_status == pq.TransactionStatus.IDLE:
             connection.execute("BEGIN")
+        if event.skipped_duplicate:
+            connection.execute("SAVEPOINT before_insert")
         connection.pgconn.send_query(event.step.sql.encode())
         self.waiting[session] = event
         return self._settle()
 
     def cancel(self, session: str) -> list[tuple[Event, Reply]]:
-        """Abort a blocked session's transaction, and return the replies of the statements that waited for it."""
+        """Cancel a blocked statement, and return the replies of the statements that waited for it."""
         self._sessions[session].cancel()
-        del self.waiting[session]
-        self._receive(session)
+        self._receive(self.waiting.pop(session))
         return self._settle()
 
     def end_other_transactions(self, session: str, command: str) -> None:
-        """Abort the blocked sessions, and send COMMIT or ROLLBACK to all but the given one."""
+        """Cancel the blocked statements, and send COMMIT or ROLLBACK to all sessions but the given one."""
         while self.waiting:
             self.cancel(next(iter(self.waiting)))
         for other in CLIENTS:
@@ -97,8 +98,8 @@ class Oracle:
             sockets = {self._sessions[session].fileno(): session for session in self.waiting}
             readable, _, _ = select.select(list(sockets), [], [], _POLL_S)
             for socket in readable:
-                session = sockets[socket]
-                replies.append((self.waiting.pop(session), self._receive(session)))
+                event = self.waiting.pop(sockets[socket])
+                replies.append((event, self._receive(event)))
             if not readable:
                 # The sessions are not inspected at one instant, so two inspections have to agree.
                 blockers = self._blockers()
@@ -107,11 +108,11 @@ class Oracle:
                 previous = blockers
         return replies
 
-    def _receive(self, session: str) -> Reply:
-        connection = self._sessions[session]
+    def _receive(self, event: Event) -> Reply:
+        connection = self._sessions[event.step.session]
         (result,) = iter(connection.pgconn.get_result, None)
         if sqlstate := result.error_field(pq.DiagnosticField.SQLSTATE):
-            connection.rollback()
+            connection.execute("ROLLBACK TO before_insert" if event.skipped_duplicate else "ROLLBACK")
             return Reply(
                 sqlstate.decode(), message=result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY).decode()
             )

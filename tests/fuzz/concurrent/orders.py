@@ -6,14 +6,16 @@ So a statement that fails to wait for a lock is noticed, even if its result is r
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from tests.fuzz.concurrent.oracle import Oracle
-from tests.fuzz.concurrent.script import Event, Script
+from tests.fuzz.concurrent.script import REPLY_DELAY_US, Event, Script
 
 REPLAYS_MAX: Final = 400
+_EARLY_UNITS_MAX: Final = 3
 
 
 class TooManyOrdersError(Exception):
@@ -62,8 +64,8 @@ class _Replay:
         self._oracle = oracle
         self._latest: dict[str, Unit] = {}
         self.early_violations: dict[Unit, int] = {}
-        """The units that violated a constraint in txndb while they still waited in PostgreSQL, each with the position
-        at which it was canceled. They have to fail however the open transactions end."""
+        """The units that hit a constraint in txndb while they still waited in PostgreSQL, each with the position
+        at which it was canceled. They have to hit it however the open transactions end."""
 
     def send(self, order: Sequence[Unit]) -> Mismatch | None:
         for position, unit in enumerate(order):
@@ -76,7 +78,7 @@ class _Replay:
         oracle = self._oracle
         replies = []
         for blocked in self._overdue(unit):
-            if blocked.session in oracle.waiting and blocked.events[-1].reply.violates_constraint:
+            if blocked.session in oracle.waiting and blocked.events[-1].hit_constraint:
                 self.early_violations[blocked] = position
                 replies += oracle.cancel(blocked.session)
         if overdue := self._overdue(unit):
@@ -102,7 +104,10 @@ def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | 
     The first order has each unit at the moment at which it ended. No order repeats a prefix that has failed."""
     failed: set[tuple[Unit, ...]] = set()
     mismatches = []
-    for order in _orders((), sorted(units, key=lambda unit: unit.end_us), failed):
+    by_end = sorted(units, key=lambda unit: unit.end_us)
+    for order in itertools.chain(_likely_orders(by_end), _orders((), by_end, failed)):
+        if any(order[: last + 1] in failed for last in range(len(order))):
+            continue
         if len(mismatches) == REPLAYS_MAX:
             raise TooManyOrdersError
         mismatch = replay(oracle, script, order)
@@ -111,6 +116,15 @@ def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | 
         mismatches.append(mismatch)
         failed.update(order[: last + 1] for last in range(mismatch.position, len(order)))
     return max(mismatches, key=lambda mismatch: mismatch.position)
+
+
+def _likely_orders(units: list[Unit]) -> Iterator[tuple[Unit, ...]]:
+    """Yield the orders in which each unit is at its end, except that a few of those which waited are at their start."""
+    waited = [unit for unit in units if unit.end_us - unit.start_us > REPLY_DELAY_US]
+    for count in range(_EARLY_UNITS_MAX + 1):
+        for early in itertools.combinations(waited, count):
+            moments = {unit: unit.start_us if unit in early else unit.end_us for unit in units}
+            yield tuple(sorted(units, key=moments.get))
 
 
 def _orders(

@@ -91,6 +91,14 @@ class Event:
     start_us: int
     end_us: int
 
+    @property
+    def skipped_duplicate(self) -> bool:
+        return self.step.sql.endswith("DO NOTHING") and self.reply.tag == "INSERT 0 0"
+
+    @property
+    def hit_constraint(self) -> bool:
+        return self.reply.violates_constraint or self.skipped_duplicate
+
 
 @dataclass
 class History:
