@@ -16,8 +16,9 @@ from txndb.sql.executor import foreign_keys
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
+from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockRows
-from txndb.sql.executor.read_committed import LockAndRecheck, RestartStatementError, read_committed_view
+from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.session.api import Result

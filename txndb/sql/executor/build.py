@@ -33,6 +33,7 @@ from txndb.sql.executor.operators.columnar import ColumnarChoice, ColumnarScan, 
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
+from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
 from txndb.sql.executor.operators.lookup_join import LookupJoin
@@ -45,7 +46,7 @@ from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_reader
-from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
+from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import table_codec
 from txndb.sql.optimizer.nearest import is_distance

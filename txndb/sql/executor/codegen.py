@@ -76,6 +76,7 @@ from txndb.sql.types.ordering import elements, group_key
 
 T = TypeVar("T")
 Row = tuple[Any, ...]
+Rows = list[Row]
 Batch = Callable[[Sequence[Row], Sequence[Any], Any], list[Any]]
 BoundedBatch = Callable[[Sequence[Row], Sequence[Any], Any], tuple[list[Row], int]]
 warnings.filterwarnings("ignore", category=SyntaxWarning, module="<(expression|filter)>")

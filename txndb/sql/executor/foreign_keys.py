@@ -16,13 +16,14 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Final, cast
 
 import msgspec
 
 from txndb.encoding.keys import keys_encoder, prefix_end
-from txndb.errors import InternalError, SqlError, sql_error
+from txndb.errors import InternalError, LockTimeoutError, SqlError, sql_error
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.binder.scope import BindContext
@@ -43,7 +44,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.referenced_partition import stored_key
+from txndb.sql.executor.referenced_partition import StoredKey, stored_key
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
@@ -58,6 +59,7 @@ from txndb.txn.api import Lock, Txn
 KEYS_AT_ONCE: Final = 2048
 FILTERED_KEYS_MAX: Final = 1024
 Filter = Callable[[Sequence[Any], Any], bytes]
+Search = Callable[[], Awaitable[list[bytes | None]]]
 Gone = dict[bytes, Row]
 """Keys that no longer exist, with the rows that had them."""
 
@@ -134,18 +136,19 @@ class Reference:
         ]
         return self._encode(converted)
 
-    def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> bytes:
+    def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> StoredKey:
         """Return where the parent row of a key is stored. A partitioned parent has the ties, but not the rows."""
         table = self.parent.table
+        own = StoredKey(self.parent, self.key, key)
         if not table.strategy:
-            return key
+            return own
         values = {}
         for ours, theirs, convert in zip(self.columns, self.key.columns, self._convert, strict=True):
             value = row[ours if of_child else theirs]
             if of_child and ours in self.child.pads:
                 value = value.rstrip(" ")
             values[table.column_at(theirs).name] = convert(value) if of_child and convert else value
-        return stored_key(catalog, table, values) or key
+        return stored_key(catalog, table, values) or own
 
     def refers(self, row: Row) -> bool:
         """Return whether a child row refers to a parent; raise 23503 for a partly NULL key under MATCH FULL."""
@@ -262,7 +265,7 @@ class Reference:
         """Raise 23503 if a child refers to one of the keys. Without `restrict`, another parent may have taken the
         key."""
         if not restrict:
-            places = [self.place_of(key, row, x.catalog, of_child=False) for key, row in gone.items()]
+            places = [self.place_of(key, row, x.catalog, of_child=False).key for key, row in gone.items()]
             found = await txn_of(x).get(places, Lock.SHARED)
             gone = {key: row for (key, row), value in zip(gone.items(), found, strict=True) if value is None}
         if not gone:
@@ -294,19 +297,14 @@ class Reference:
         prefixes = list(dict.fromkeys(prefix for one in values_of for prefix in encode(index.normalize(one))))
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
-                values = await txn.get(prefixes[first : first + KEYS_AT_ONCE], lock)
-                rows = await self._rows(index, [v for v in values if v is not None], x, lock)
-                if rows := self._referring_rows(rows, gone):
+                search = partial(txn.get, prefixes[first : first + KEYS_AT_ONCE], lock)
+                if rows := await self._search(index, search, gone, txn, lock):
                     yield rows
             return
         limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
         for prefix in prefixes:
-            found = []
-            async for batch in txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit):
-                rows = await self._rows(index, [value for _, value in batch], x, lock)
-                found += self._referring_rows(rows, gone)
-            if found:
-                yield await self._locked(found, x, lock)
+            if rows := await self._search(index, partial(_scan_prefix, txn, prefix, limit), gone, txn, lock):
+                yield await self._locked(rows, x, lock)
 
     async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
         """Lock the rows that an action is about to change: the search has only locked its span shared (rule K2)."""
@@ -345,14 +343,34 @@ class Reference:
         program = self._filters[count]
         return b"" if program is None else program(values + values[-1:] * (count - len(values)), x.env)
 
-    async def _rows(self, index: IndexCodec, values: list[bytes], x: ExecContext, lock: Lock) -> Rows:
-        """Return the child rows that these entries of one of its indexes point to."""
-        if not index.primary and values:
-            key_of = self.child.primary_key_of_values
-            entries = map(index.decode, values)
-            keys = [key_of([entry[slot] for slot in index.pk_slots]) for entry in entries]
-            values = [value for value in await txn_of(x).get(keys, lock) if value is not None]
-        return [self.child.decode(value) for value in values]
+    async def _search(self, index: IndexCodec, search: Search, gone: Gone, txn: Txn, lock: Lock) -> Rows:
+        """Return the child rows that refer to these keys, among those that `search` finds in one of their indexes."""
+        values = await (search() if index.primary else self._follow_entries(index, search, txn, lock))
+        rows: Rows = []
+        async for piece in in_turns(len(values)):
+            stored = filter(None, values[piece.start : piece.stop])
+            rows += self._referring_rows(list(map(self.child.decode, stored)), gone)
+        return rows
+
+    async def _follow_entries(
+        self, index: IndexCodec, search: Search, txn: Txn, lock: Lock
+    ) -> list[bytes | None]:
+        """Lock and read the rows of the entries that `search` locks. A row's writer needs its entries to commit, so at
+        READ COMMITTED they are released while a row is waited for."""
+        while True:
+            mark = txn.lock_mark()
+            entries = list(filter(None, await search()))
+            keys: list[bytes] = []
+            async for piece in in_turns(len(entries)):
+                keys += [self.child.row_key(index, entries[at]) for at in piece]
+            if not (keys and txn.no_wound):
+                return await txn.get(keys, lock)
+            try:
+                with txn.nowait_scope():
+                    return await txn.get(keys, lock)
+            except LockTimeoutError:
+                await txn.downgrade_locks(mark)
+            await txn.get(keys, lock)
 
     def _referring_rows(self, rows: Rows, gone: Gone) -> Rows:
         rows = [row for row in rows if None not in [row[p] for p in self.columns]]
@@ -441,6 +459,11 @@ class Reference:
             row_at_a_time = plan.calls or not names or root.inheritance is not None
             made = self._setters[known] = ModifyTable(builder, root, row_at_a_time)
         return made
+
+
+async def _scan_prefix(txn: Txn, prefix: bytes, limit: int) -> list[bytes | None]:
+    pages = txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit)
+    return [value async for page in pages for _, value in page]
 
 
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
@@ -535,7 +558,7 @@ async def check_children(
     places = keys
     if any(reference.parent.table.strategy for reference in references):
         places = [
-            references[at].place_of(key, row, catalog or x.catalog, of_child=True)
+            references[at].place_of(key, row, catalog or x.catalog, of_child=True).key
             for key, (_, at, row) in wanted.items()
         ]
     locks_keys = catalog is not None
@@ -546,3 +569,12 @@ async def check_children(
     if missing:
         _, number, row = min(missing, key=lambda place: place[:2])
         raise references[number].missing(row)
+    if locks_keys and catalog is None:
+        # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's tie.
+        ties = []
+        for (key, (_, number, row)), entry in zip(wanted.items(), found, strict=True):
+            table, index, _ = references[number].place_of(key, row, x.catalog, of_child=True)
+            if entry is not None and not index.primary:
+                ties.append(tie_of(table.row_key(index, entry)))
+            await x.yield_to_loop(1)
+        await txn.get(ties, Lock.SHARED)

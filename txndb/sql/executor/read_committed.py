@@ -7,15 +7,15 @@ are checked under locks at every isolation level.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
 from txndb.errors import InternalError
 from txndb.ids import Timestamp
 from txndb.ranges.lockitems import tie_of
-from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.codegen import Rows
+from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn
 from txndb.versions import Since
@@ -141,17 +141,3 @@ def read_committed_view(view: ReadView) -> StatementView | None:
     while type(view) is StatementSnapshot:
         view = view.below
     return view if type(view) is StatementView else None
-
-
-class LockAndRecheck(Operator):
-    """Locks and rechecks its input at READ COMMITTED. At other levels the reads take the locks, and it does nothing."""
-
-    input: Operator
-    keys_of: KeysOf | None
-
-    def collect(self, x: ExecContext) -> Coroutine[Any, Any, Rows]:
-        view = None if x.view is x.txn else read_committed_view(x.view)
-        return self.input.collect(x) if view is None else view.choose(self.input.collect(x), self.keys_of)
-
-    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        return self.input.batches(x) if read_committed_view(x.view) is None else super().batches(x)

@@ -6,16 +6,24 @@ A unique key includes the columns of all partition keys below it, so its values 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.partition_bounds import bounds_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.table import table_codec
+from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 
 
-def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) -> bytes | None:
+class StoredKey(NamedTuple):
+    """A key in a unique index of the table that stores the row."""
+
+    table: TableCodec
+    unique_index: IndexCodec
+    key: bytes
+
+
+def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) -> StoredKey | None:
     """Return the key in a partition's unique index for these values by column name, or None if there is no
     partition."""
     while table.strategy:
@@ -28,4 +36,6 @@ def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) ->
     index = table.referenced_index(row)
     assert index is not None
     codec = table_codec(catalog, table)
-    return codec.index_codec(index.id).unique_key([row.get(position) for position in range(codec.width)])
+    index_codec = codec.index_codec(index.id)
+    key = index_codec.unique_key([row.get(position) for position in range(codec.width)])
+    return StoredKey(codec, index_codec, key)

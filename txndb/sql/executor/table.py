@@ -228,6 +228,11 @@ class TableCodec:
         key = codec.unique_key(row) if codec.is_alone(row) else codec.full_key(row)
         return key, codec.encode_entry(codec.entry_values(row))
 
+    def row_key(self, codec: IndexCodec, entry: bytes) -> bytes:
+        """Return the key of the row that an entry of a secondary index points to."""
+        values = codec.decode(entry)
+        return self.primary_key_of_values([values[slot] for slot in codec.pk_slots])
+
     def entries(self, codec: IndexCodec, rows: Sequence[Sequence[Any]]) -> list[tuple[bytes, bytes]]:
         """`entry` of each row; all of them are in the index."""
         if not codec.unique:

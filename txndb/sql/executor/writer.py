@@ -26,9 +26,8 @@ from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.codegen import Batch, Codegen, Row, batch_assign
+from txndb.sql.executor.codegen import Batch, Codegen, Row, Rows, batch_assign
 from txndb.sql.executor.context import ExecContext, RowChanges
-from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK

@@ -143,7 +143,7 @@ class ResultRelation:
             if mark is None:
                 return values
             row_keys = [
-                self._row_key(index, entry)
+                self.codec.row_key(index, entry)
                 for key, index in keys.items()
                 if (entry := values[key]) is not None and not index.primary and index in self._arbiters
             ]
@@ -151,11 +151,6 @@ class ResultRelation:
                 return values
             await txn.downgrade_locks(mark)
             await txn.lock(row_keys)
-
-    def _row_key(self, index: IndexCodec, entry: bytes) -> bytes:
-        """Return the key of the row that an entry of a secondary index points to."""
-        values = index.decode(entry)
-        return self.codec.primary_key_of_values([values[slot] for slot in index.pk_slots])
 
     async def find_conflict(self, row: Row, txn: Txn, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
@@ -168,7 +163,7 @@ class ResultRelation:
             if not conflict.updates:
                 return row
             if not index.primary:
-                (value,) = await txn.get([self._row_key(index, value)], Lock.EXCLUSIVE)
+                (value,) = await txn.get([self.codec.row_key(index, value)], Lock.EXCLUSIVE)
                 if value is None:
                     raise InternalError(f"index {index.index.name} has an entry without a row")
             return self.codec.decode(value)

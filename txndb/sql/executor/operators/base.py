@@ -15,10 +15,9 @@ from msgspec import Struct
 
 from txndb.errors import sql_error
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
+from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import StatementRowStore
-
-Rows = list[Row]
 
 
 class Operator(Struct, eq=False):

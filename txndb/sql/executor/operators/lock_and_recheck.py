@@ -1,0 +1,24 @@
+"""The operator that locks the rows which a READ COMMITTED statement has chosen at its snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Coroutine
+from typing import Any
+
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.read_committed import KeysOf, read_committed_view
+
+
+class LockAndRecheck(Operator):
+    """Locks and rechecks its input at READ COMMITTED. At other levels the reads take the locks, and it does nothing."""
+
+    input: Operator
+    keys_of: KeysOf | None
+
+    def collect(self, x: ExecContext) -> Coroutine[Any, Any, Rows]:
+        view = None if x.view is x.txn else read_committed_view(x.view)
+        return self.input.collect(x) if view is None else view.choose(self.input.collect(x), self.keys_of)
+
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        return self.input.batches(x) if read_committed_view(x.view) is None else super().batches(x)
