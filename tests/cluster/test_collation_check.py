@@ -8,6 +8,7 @@ from tests.cluster.leaseworld import LeaseWorld
 from tests.other_icu import change_finnish_keys
 from txndb.cluster.collations import CollationReport
 from txndb.errors import TxndbError
+from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
 from txndb.versions import Since
 
 BEFORE = Since.COLLATION_FINGERPRINTS - 1
@@ -96,3 +97,15 @@ def test_clients_are_sent_to_a_node_whose_library_matches(monkeypatch):
     world.wait(8)
     assert "node 1 has ICU 1.0" in world.node(2).health.troubles["icu"]
     assert "REINDEX" in world.node(2).health.why_not_serving()
+
+
+def test_the_waits_for_unreadable_indexes_do_not_add_up():
+    world = world_with_index(BEFORE)
+    world.at(1, "CREATE INDEX ON t (s, k)", "CREATE INDEX ON t (k, s)", "TABLE t")
+    sql = world.node(1).sql
+    check = CollationCheck(sql.services, print)
+    check.observe(sql.leases.current_catalog())
+    assert len(check.pending()) == 3
+    world.isolate(1)
+    world.wait(10)
+    world.run(check.check_samples(), bound_s=SAMPLE_WAIT_S + 1)

@@ -26,10 +26,11 @@ from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.sql.session.block import Block
 from txndb.sql.session.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
+from txndb.txn.recovery import gather
 from txndb.versions import Since
 
 SAMPLE_WAIT_S: Final = 5.0
-"""A login waits no longer for the sample of one index, because its range may have no quorum."""
+"""A login waits no longer for the samples to be read, because a range may have no quorum."""
 
 
 class CollationCheck:
@@ -86,16 +87,18 @@ class CollationCheck:
     async def check_samples(self) -> None:
         """Check a sample of each index once. An index that cannot be read now is left to the full check."""
         async with self._sampling:
-            for table, index in self._unknown:
-                if index.id in self._sampled:
-                    continue
-                matches = True
-                with suppress(TimeoutError, TxndbError):
-                    async with asyncio.timeout(SAMPLE_WAIT_S):
-                        matches = await StoredKeys(table, index).sample_matches(self._services.kv.snapshot())
-                if not matches:
+            indexes = [(table, index) for table, index in self._unknown if index.id not in self._sampled]
+            results = await gather([self._sample_differs(table, index) for table, index in indexes])
+            for (table, index), differs in zip(indexes, results, strict=True):
+                if differs:
                     await self._store_result(table.id, index.id, matches=False)
                 self._sampled.add(index.id)
+
+    async def _sample_differs(self, table: TableDesc, index: IndexDesc) -> bool:
+        with suppress(TimeoutError, TxndbError):
+            async with asyncio.timeout(SAMPLE_WAIT_S):
+                return not await StoredKeys(table, index).sample_matches(self._services.kv.snapshot())
+        return False
 
     async def check_fully(self, table: TableDesc, index: IndexDesc, *, nodes_agree: bool) -> None:
         """Check all keys of an index. `nodes_agree` says that all members are known to have this node's library."""
