@@ -112,3 +112,5 @@ class Since:
 
     COLLATION_FINGERPRINTS: Final = 10
     """An index records the ICU library that made its keys, and nodes compare their libraries."""
+    ROUTINE_COLLATIONS: Final = 10
+    """All nodes apply collations to the parameters of routines and to jsonb, so they compute the same index values."""

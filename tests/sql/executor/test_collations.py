@@ -179,3 +179,37 @@ def test_strings_in_jsonb_follow_the_collation_of_the_database():
         assert await rows(session, "SELECT k FROM t WHERE j < $1", '"B"') == [(1,)]
 
     run_async(run())
+
+
+@pytest.mark.parametrize("version", [Since.ROUTINE_COLLATIONS - 1, Since.ROUTINE_COLLATIONS])
+@pytest.mark.parametrize(
+    ("index", "condition", "is_affected"),
+    [
+        ("(is_early(finnish))", "is_early(finnish) = true", True),
+        ("(k) WHERE is_early(bytewise)", "k = 1 AND is_early(bytewise)", True),
+        ("(k) WHERE j < to_compare", "k = 1 AND j < to_compare", True),
+        ("(is_early(plain))", "is_early(plain) = true", False),
+        ("(lower(finnish))", "lower(finnish) = 'a'", False),
+    ],
+)
+def test_queries_avoid_an_index_that_older_releases_computed_differently(
+    version, index, condition, is_affected
+):
+    async def run():
+        db = Database()
+        db.kv.version_in_use = version
+        await (await db.session()).execute("CREATE DATABASE x LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+        session = await db.session("x")
+        for statement in (
+            "CREATE FUNCTION is_early(s text) RETURNS bool IMMUTABLE LANGUAGE sql AS $$SELECT s < 'b'$$",
+            'CREATE TABLE t (k int, plain text, finnish text COLLATE "fi-x-icu", bytewise text COLLATE "C", '
+            "j jsonb, to_compare jsonb)",
+            f"CREATE INDEX computed ON t {index}",
+            "SET enable_seqscan = off",
+        ):
+            await session.execute(statement)
+        db.kv.version_in_use = Since.ROUTINE_COLLATIONS
+        plan = await rows(session, f"EXPLAIN SELECT k FROM t WHERE {condition}")
+        assert ("Index Cond" in str(plan)) == (version == Since.ROUTINE_COLLATIONS or not is_affected)
+
+    run_async(run())

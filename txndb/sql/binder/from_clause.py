@@ -11,6 +11,7 @@ from functools import partial
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
+from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder, no_rows
 from txndb.sql.binder.inheritance import (
     TABLEOID,
@@ -43,7 +44,7 @@ from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, walk
 from txndb.sql.plan.logical import (
     Barrier,
     Filter,
@@ -272,17 +273,29 @@ def over_columns(
 def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Expr], ...]:
     """Bind the expressions of the table's hidden index columns over `cols`."""
     binder = over_columns(st, table, cols)
-    held = (
-        (col, binder.bind(restore(st.catalog, column.generated, table)))
-        for column, col in zip(table.columns, cols, strict=True)
-        if column.generated is not None and holds_index_expression(column)
-    )
-    # Releases before 0.10 indexed a function's result without its domain's collation. Such keys serve no query.
-    return tuple(
-        (col, expr)
-        for col, expr in held
-        if expr.type.collation is None or col.type.ordering == expr.type.ordering
-    )
+    held = []
+    for column, col in zip(table.columns, cols, strict=True):
+        if column.generated is None or not holds_index_expression(column):
+            continue
+        expr = binder.bind(restore(st.catalog, column.generated, table))
+        # Releases before 0.10 ignored some collations. The keys that they made from such expressions serve no query.
+        has_same_order = expr.type.collation is None or col.type.ordering == expr.type.ordering
+        has_same_values = column.has_routine_collations or not _needs_routine_collations(st, expr)
+        if has_same_order and has_same_values:
+            held.append((col, expr))
+    return tuple(held)
+
+
+def _needs_routine_collations(st: BindContext, expr: Expr) -> bool:
+    """Whether an expression orders jsonb by a collation, or passes a routine another one than the database's."""
+    default_ordering = st.collation.ordering if st.collation else None
+    for part in walk(expr):
+        if part.type.ordering and not part.type.is_collatable:
+            return True
+        if isinstance(part, Call) and isinstance(part.fn, RoutineCall):
+            if part.fn.collation and part.fn.collation.ordering != default_ordering:
+                return True
+    return False
 
 
 def _bind_cte_reference(binder: BindsQueries, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:

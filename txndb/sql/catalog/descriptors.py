@@ -151,6 +151,8 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the column is an expression of one index, which stores its values. A decoded row has None there."""
     recorded: Recorded = ()
     collation: Collation | None = None
+    has_routine_collations: bool = False
+    """For an index expression, whether all of its values were computed under `Since.ROUTINE_COLLATIONS`."""
 
 
 def column_type(column: ColumnDesc | KeyPart) -> SqlType:

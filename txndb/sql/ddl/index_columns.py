@@ -47,6 +47,7 @@ def add_index_column(
         generated=definition,
         fields=stored_fields(c.catalog, type_.oid),
         virtual=c.kv.version_in_use >= Since.VIRTUAL_INDEX_COLUMNS,
+        has_routine_collations=c.kv.version_in_use >= Since.ROUTINE_COLLATIONS,
     )
     return replace(table, columns=(*table.columns, made), next_position=made.position + 1), made.position
 
