@@ -8,6 +8,7 @@ from collections import Counter
 from contextlib import ExitStack
 
 from tests.fuzz.budget import parse_seeds
+from tests.fuzz.concurrent.conflicts import UNCONFIRMED_DEADLOCK
 from tests.fuzz.concurrent.generate import generate
 from tests.fuzz.concurrent.oracle import connect
 from tests.fuzz.concurrent.trial import TRIES_MAX, Trial
@@ -45,6 +46,8 @@ def main() -> int:
             trial = Trial(oracle, generate(seed), options.canary)
             verdicts[trial.verdict.kind] += 1
             conflicts.update(trial.verdict.conflicts)
+            if UNCONFIRMED_DEADLOCK in trial.verdict.conflicts:
+                print(f"-- seed {seed} needs a look: {UNCONFIRMED_DEADLOCK}", flush=True)
             if trial.verdict.failure:
                 failed.append(seed)
                 trial = trial.shrunk(options.tries)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from tests.fuzz.concurrent.oracle import Oracle
 from tests.fuzz.concurrent.script import (
@@ -16,6 +17,8 @@ from tests.fuzz.concurrent.script import (
     Script,
     is_migration,
 )
+
+UNCONFIRMED_DEADLOCK: Final = "two waiting statements deadlocked only in txndb"
 
 
 def rivals(history: History, session: str, start_us: int, end_us: int) -> list[list[Event]]:
@@ -58,9 +61,7 @@ def cause_of_conflict(
         for event in other
         if event.start_us < failed.end_us < event.end_us + REPLY_DELAY_US and event.step.sql != "COMMIT"
     ]
-    return (
-        "two waiting statements deadlocked only in txndb" if waiting and failed.step.sql != "COMMIT" else None
-    )
+    return UNCONFIRMED_DEADLOCK if waiting and failed.step.sql != "COMMIT" else None
 
 
 def _deadlocks_in_postgres(oracle: Oracle, script: Script, history: History, victim: Event) -> bool:
