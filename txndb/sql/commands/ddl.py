@@ -23,6 +23,7 @@ from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block, reading
+from txndb.sql.session.migrations import lock_discarded_rows
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.session import Session
@@ -40,7 +41,7 @@ async def run_ddl_statement(
     if isinstance(node, ast.Reindex) and node.is_for_many_tables and not node.table_id:
         return await _reindex_each_table(session, node, source)
     if block is not None:
-        return Result((await _ddl_in(session, node, source, block, params)).tag)
+        return await _ddl_in_block(session, node, source, block, params)
     # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
     wait_us = session.context.waits.lock_us or session.services.kv.limits.lock_wait_us
     if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
@@ -62,6 +63,18 @@ async def _reindex_each_table(session: Session, node: ast.Reindex, source: Sourc
     for table_id in await session.transactions.autocommit(list_tables):
         await run_ddl_statement(session, replace(node, table_id=table_id), source, (), None)
     return Result("REINDEX")
+
+
+async def _ddl_in_block(
+    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any]
+) -> Result:
+    """Run DDL that further statements of its transaction may follow."""
+    discards_rows = block.reads_committed and isinstance(node, ast.Truncate | ast.Drop)
+    before = await block.tracking_catalog() if discards_rows else None
+    outcome = await _ddl_in(session, node, source, block, params)
+    if before is not None and outcome.catalog is not None:
+        await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
+    return Result(outcome.tag)
 
 
 async def _build_as_job(session: Session, node: ast.Statement, source: Source, wait_us: int) -> Result:

@@ -53,6 +53,7 @@ class StatementState:
         "block",
         "columnar",
         "columnar_us",
+        "locks_all_reads",
         "restarts",
         "rows",
         "takes_arrow",
@@ -75,6 +76,8 @@ class StatementState:
         """The `StatementSnapshot` of each running statement that must not see this one's writes."""
         self.rows = 0
         """The number of rows processed since the statement last yielded to the event loop."""
+        self.locks_all_reads = False
+        """Whether even SKIP LOCKED must lock what it reads, because the statement is part of a migration (D11)."""
         self.restarts = 0
         """How often the statement has started again (rule K11)."""
         self.takes_arrow = False

@@ -36,12 +36,15 @@ class StatementView:
         self.snapshot = txn.unlocked_view(at_once=True)
         self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
         """The keys and values that were read with a lock, while `choose` runs."""
+        self.wanted_ties: list[bytes] = []
+        """The ties of referenced keys that `choose` locks after their rows, whose holders may still need them."""
         self._held: dict[Lock, set[bytes]] = {}
         """The keys that the statement has locked, also before it restarted."""
 
     def restart(self) -> None:
         """Move to a snapshot that has the newest version of every locked row."""
         self.snapshot = self.txn.unlocked_view(at_once=True)
+        self.wanted_ties = []
 
     @contextmanager
     def hiding_writes(self) -> Iterator[None]:
@@ -122,6 +125,9 @@ class StatementView:
                 held.update(keys)
         if not is_unchanged or txn.newest_locked > (self.snapshot.timestamp or 0):
             raise RestartStatementError
+        if self.wanted_ties and outer is None:
+            await txn.lock(self.wanted_ties)
+            self.wanted_ties = []
         return rows
 
     async def _locked(self, keys: list[bytes], lock: Lock) -> list[bytes | None]:

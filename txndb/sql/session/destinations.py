@@ -78,10 +78,14 @@ class ToCursor(Destination[Cursor]):
     async def receive(self, execution: Execution) -> Cursor:
         node = self._node
         columns = execution.columns or ()
+        if execution.block.snapshot is not None:
+            execution.block.snapshot.fix()  # Otherwise the first FETCH would choose its timestamp.
         cursor = Cursor(
             execution.block, execution.batches(), columns, scroll=bool(node.scroll), hold=node.hold
         )
         if execution.may_stay_open and not _would_delay_effects(execution):
+            if execution.owns_block:
+                await cursor.read_ahead()
             execution.keep_open()
         else:
             await cursor.materialize()

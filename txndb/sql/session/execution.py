@@ -47,6 +47,7 @@ class Execution:
     owns_block = False
     """Whether the transaction exists for this statement alone, and ends when its destination returns."""
     _ends_block = False
+    _is_exhausted = False
 
     def __init__(
         self,
@@ -62,7 +63,8 @@ class Execution:
         # A volatile function is refused only if it does write.
         if plan.locks and executes and (block.txn is None or block.writes_refused):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == "SELECT" else plan.kind)
-        if block.own_ddl and read_committed_view(x.view) and block.must_lock_reads(plan):
+        x.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
+        if x.work.locks_all_reads and read_committed_view(x.view):
             x.view = block.view
         x.params = executable.parameters(values) if plan.outer_count else values
         self.transactions = transactions
@@ -111,7 +113,7 @@ class Execution:
     def keep_open(self) -> None:
         """Let the destination read `batches` after it has returned. A snapshot of the statement's own then ends with
         them. A read-write transaction of its own cannot stay open."""
-        if self.owns_block:
+        if self.owns_block and not self._is_exhausted:
             assert self.block.txn is None
             self._ends_block = True
             self.transactions.lend(self.block)
@@ -139,6 +141,7 @@ class Execution:
                 block.check_lease()
                 yield batch
             block.check_lease()
+            self._is_exhausted = True
             if self._ends_block:
                 await block.end_snapshot()
         finally:

@@ -6,9 +6,13 @@ commits. A statement that copies or checks the table's rows in between must ther
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from txndb.encoding.keys import index_prefix
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.txn.api import Txn
 
 
 def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
@@ -19,8 +23,13 @@ def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
         return cached
     committed = committed.tracking(None)
     table_ids: set[int] = set()
-    for before, _ in own.changes_since(committed):
-        if isinstance(before, TableDesc) and not committed.is_temporary(before):
+    for before, after in own.changes_since(committed):
+        if not isinstance(before, TableDesc) or committed.is_temporary(before):
+            continue
+        if (
+            not isinstance(after, TableDesc)
+            or replace(after, comment=before.comment, acl=before.acl) != before
+        ):
             table_ids.update(table.id for table in hierarchy_of(committed, before))
     altered = own.derived[cache_key] = frozenset(table_ids)
     return altered
@@ -34,3 +43,14 @@ def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_k
     altered = altered_tables(committed, own)
     own = own.tracking(None)
     return any(parent.id in altered for parent in hierarchy_of(own, table_of(own, foreign_key.table_id)))
+
+
+async def lock_discarded_rows(txn: Txn, old: Catalog, new: Catalog) -> None:
+    """Shut out the writers of the tables that a statement has truncated or dropped. The transaction may go on to
+    rebuild them from a snapshot of other tables, and would then discard newer rows without replacing them."""
+    for before, after in new.changes_since(old):
+        if not isinstance(before, TableDesc) or old.tracking(None).is_temporary(before):
+            continue
+        index_id = before.primary.id
+        if not isinstance(after, TableDesc) or after.primary.id != index_id:
+            await txn.lock_span(index_prefix(before.id, index_id), index_prefix(before.id, index_id + 1))

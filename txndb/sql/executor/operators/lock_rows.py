@@ -107,7 +107,7 @@ class LockRows(Operator):
         if count == 0:
             return kept, changed
         x = x.with_view(x.view)
-        x.unlocked = view
+        x.unlocked = x.view if x.work.locks_all_reads else view
         async for batch in self.input.batches(x):
             at = 0
             while at < len(batch):

@@ -124,11 +124,18 @@ class _LockingView:
         except LockTimeoutError:
             raise row_is_locked(self._locking.table) from None
 
+    async def _lock_ties(self, ties: list[bytes]) -> None:
+        read_committed = read_committed_view(self._below)
+        if read_committed is None:
+            await self._txn.lock(ties)
+        else:
+            read_committed.wanted_ties += ties
+
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         with self._wait_policy():
             values = await self._below.get(keys, lock)
             if lock and self._locking.ties is not None:
-                await self._txn.lock(self._locking.ties(values))
+                await self._lock_ties(self._locking.ties(values))
         return values
 
     async def scan(
@@ -148,7 +155,7 @@ class _LockingView:
                 if page is None:
                     return
                 if lock and self._locking.ties is not None:
-                    await self._txn.lock(self._locking.ties([value for _, value in page]))
+                    await self._lock_ties(self._locking.ties([value for _, value in page]))
             yield page
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:

@@ -20,7 +20,7 @@ Cursors and protocol portals share a namespace: Execute can read a cursor, and F
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -31,6 +31,7 @@ from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
 
 Row = tuple[Any, ...]
+READ_AHEAD_ROWS: Final = 1000
 
 
 class Cursor(msgspec.Struct, eq=False):
@@ -163,6 +164,10 @@ class Cursor(msgspec.Struct, eq=False):
     async def materialize(self) -> None:
         """Materialize the remaining rows before the transaction writes (invariant 1)."""
         await self._read(None)
+
+    async def read_ahead(self) -> None:
+        """Read the first rows now. A short result then no longer depends on how long old versions are kept."""
+        await self._read(READ_AHEAD_ROWS)
 
     async def keep(self) -> None:
         """Materialize a WITH HOLD cursor before its transaction commits."""
