@@ -13,7 +13,7 @@ from tests.cluster.replicas.test_rejoin import applied, fall_behind
 from tests.sim.test_network import Member, Net
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.statisticspeers import StatisticsPeers
-from txndb.errors import DamagedError
+from txndb.errors import DamagedError, TxndbError
 from txndb.sim.machine.network import NetworkOptions, damaged
 
 BAD = NetworkOptions(corrupt=1.0)
@@ -123,6 +123,23 @@ def _harm(
     return seen
 
 
+def _sending_errors(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, node: int) -> list[str]:
+    """Return a list that collects the errors with which a node's snapshots fail."""
+    transport = world.node(node).env.transport
+    send = transport.send_snapshot
+    errors = []
+
+    async def send_and_record(*arguments):
+        try:
+            return await send(*arguments)
+        except TxndbError as error:
+            errors.append(str(error))
+            raise
+
+    monkeypatch.setattr(transport, "send_snapshot", send_and_record)
+    return errors
+
+
 def _same_state(world: LeaseWorld, one: int, other: int) -> bool:
     """Whether range 1 is the same on both when both have applied the same."""
     for _ in range(500):
@@ -139,13 +156,16 @@ def test_a_snapshot_damaged_under_way_is_refused_and_sent_again(
     world = LeaseWorld()
     leader, away = _behind(world, monkeypatch)
     seen = _harm(world, monkeypatch, which, lambda message: damaged(Random(1), message))
+    errors = _sending_errors(world, monkeypatch, leader)
     world.rejoin(away)
     for _ in range(5_000):
-        if _said(world):
+        if errors:
             break
         world.wait(0.001)
-    assert "arrived" in _said(world)[0] or "damaged" in _said(world)[0]
+    assert "arrived" in errors[0] or "damaged" in errors[0]
+    # A damaged answer is not logged if the follower's acknowledgement has overtaken it.
     if which < 3:
+        assert errors[0] in _said(world)[0]
         assert applied(world, away) < applied(world, leader), "a damaged snapshot was installed"
     world.wait(5)
     # What lost only its answer is there: a heartbeat says so.
