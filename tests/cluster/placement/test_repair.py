@@ -2,6 +2,7 @@
 
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
+from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import both
 
 
@@ -97,3 +98,17 @@ def test_a_node_that_each_copy_fills_up_is_tried_ever_more_rarely(monkeypatch):
     world.hosts[2].kill()
     world.wait(60)
     assert 3 <= world.ranges()[0].next_sequence - before <= 8
+
+
+def test_G5_a_quiescent_replica_that_missed_its_removal_is_deleted():
+    world = PlaceWorld(4, 2, rebalance=False)
+    world.wait(4)
+    range_id = world.ranges()[-1].range_id
+    assert world.node(3).store.slots[range_id].replica.raft.quiesced
+    world.node(1).placement.replicate_queue.pinned[range_id] = (1, 2, 4)
+    world.network.options = NetworkOptions(datagram=True)  # Frames are lost, and no connection breaks.
+    world.isolate(3)
+    world.node(1).placement.replicate_queue.survey([world.node(1).store.slots[range_id].replica])
+    world.wait(0.3)  # The outage is too short for node 3 to notice.
+    world.rejoin(3)
+    world.until(lambda: range_id not in world.node(3).store.slots, 10)

@@ -95,6 +95,7 @@ class Placement:
         if not self._is_on():
             return
         self.replica_gc.on_time()
+        self.replicate_queue.remind_removed_nodes()
         self.load_splitter.on_time(leaders)
         self.merger.on_time(leaders)
         self.consistency.on_time(leaders)

@@ -9,6 +9,7 @@ The descriptor says how far a change is, so the next leader finishes it.
 from __future__ import annotations
 
 from contextlib import suppress
+from heapq import heappop, heappush
 from typing import Final
 
 from txndb.cluster.placement.allocator import (
@@ -22,6 +23,7 @@ from txndb.cluster.placement.allocator import (
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import Descriptors
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import Config
@@ -40,6 +42,8 @@ FAILURE_BACKOFF_US: Final = 250_000
 DOUBLINGS_MAX: Final = 14
 """Each learner uses up an id. So a node that keeps failing as a learner, perhaps because the copy fills its disk, is
 skipped with exponential backoff: for up to about an hour, or until it is restarted."""
+REMINDER_DELAYS_US: Final = (5_000_000, 15_000_000, 45_000_000)
+"""A node is told of its replica's removal again after these times, because such messages are not acknowledged."""
 
 
 class ReplicateQueue:
@@ -57,6 +61,16 @@ class ReplicateQueue:
         self._ended_us = 0
         self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
         """By node and incarnation: how many learners failed in a row, and until when it gets no new one."""
+        self._reminders: list[tuple[int, RangeId, NodeId]] = []
+        """A heap of the times at which to send a range's descriptor to a node that was removed from it."""
+
+    def remind_removed_nodes(self) -> None:
+        """Send the reminders that are due. A quiescent follower can miss its removal in an outage that is too short
+        to wake it, and would then never ask whether it is still a member (G5)."""
+        while self._reminders and self._reminders[0][0] <= self._node.env.time.monotonic_us():
+            _, range_id, removed = heappop(self._reminders)
+            if (descriptor := self._node.sender.cache.of_range(range_id)) is not None:
+                self._node.send(removed, Descriptors([descriptor]))
 
     def survey(self, leaders: list[Replica]) -> None:
         """Scan all ranges, and start the most urgent changes."""
@@ -175,6 +189,10 @@ class ReplicateQueue:
         new = tuple(sorted([*added, *(voter for voter in old if node_of(voter) != change.remove)]))
         if self._propose(replica, Config(new, old)):
             self.changed_count += 1
+            if change.remove and change.remove != self._node.node:
+                now_us = self._node.env.time.monotonic_us()
+                for delay_us in REMINDER_DELAYS_US:
+                    heappush(self._reminders, (now_us + delay_us, replica.range_id, change.remove))
             self._node.env.event(
                 f"range {replica.range_id}: {describe(change)} ({change.reason.name.lower()})"
             )
