@@ -34,7 +34,9 @@ DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY
 def use_definitions(nodes):
     for node in nodes:
         with txndb.connect(node.url, autocommit=True) as conn:
-            conn.execute("INSERT INTO parent VALUES (1, 'Ann'); INSERT INTO child VALUES (1)")
+            # An upgrade changes descriptors, which may abort a transaction of several statements, as any DDL does.
+            conn.execute("INSERT INTO parent VALUES (1, 'Ann')")
+            conn.execute("INSERT INTO child VALUES (1)")
             assert conn.execute("TABLE named").fetchall() == [(1,)]
             with pytest.raises(txndb.IntegrityError):
                 conn.execute("INSERT INTO child VALUES (1)")
