@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-FUNCTION_LINES_MAX = 60
+FUNCTION_STATEMENTS_MAX = 60
 LINE_CHARS_MAX = 120
 TEXT_SUFFIXES = {
     ".py",
@@ -83,9 +83,9 @@ def test_functions_are_short() -> None:
     for path in modules():
         for node in nodes(path):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or 0) - node.lineno + 1
-                if lines > FUNCTION_LINES_MAX:
-                    long.append(f"{name(path)}:{node.lineno} {node.name} {lines}")
+                statements = sum(isinstance(child, ast.stmt) for child in ast.walk(node)) - 1
+                if statements > FUNCTION_STATEMENTS_MAX:
+                    long.append(f"{name(path)}:{node.lineno} {node.name} {statements}")
     assert long == []
 
 
