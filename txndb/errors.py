@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, ClassVar, Self
 
+from txndb.sqlstate import SqlState
+
 PLAN_CHANGED = "cached plan must not change result type"
 """The 0A000 message for a statement whose result columns have changed since it was prepared."""
 
@@ -18,7 +20,7 @@ PLAN_CHANGED = "cached plan must not change result type"
 class TxndbError(Exception):
     """Base of all errors. `position` is the 1-based character position in the statement, 0 when unknown."""
 
-    sqlstate: ClassVar[str] = "XX000"
+    sqlstate: ClassVar[str] = SqlState.INTERNAL_ERROR
     retryable: ClassVar[bool] = False
     of_peer = False
     """Whether the error happened on another node, so that it says nothing about this node's state."""
@@ -106,7 +108,7 @@ class SqlError(TxndbError):
         return self.state
 
 
-class RetryError(TxndbError, sqlstate="40001", retryable=True):
+class RetryError(TxndbError, sqlstate=SqlState.SERIALIZATION_FAILURE, retryable=True):
     """The transaction lost a conflict and had no effect. Replaying it in full, with the same age, may succeed.
 
     `key` is the key of the conflict, if known. The SQL layer reports its table and values.
@@ -120,15 +122,15 @@ class KeyExistsError(RetryError):
     The transaction had no effect, and its retry has to read the key."""
 
 
-class InFailedTransactionError(TxndbError, sqlstate="25P02"):
+class InFailedTransactionError(TxndbError, sqlstate=SqlState.IN_FAILED_SQL_TRANSACTION):
     """The transaction already failed; everything but ROLLBACK is refused until it ends."""
 
 
-class FeatureNotSupportedError(TxndbError, sqlstate="0A000"):
+class FeatureNotSupportedError(TxndbError, sqlstate=SqlState.FEATURE_NOT_SUPPORTED):
     """Valid PostgreSQL that txndb does not do (yet); names the construct and its position."""
 
 
-class UnavailableError(TxndbError, sqlstate="57P03", retryable=True):
+class UnavailableError(TxndbError, sqlstate=SqlState.CANNOT_CONNECT_NOW, retryable=True):
     """No quorum or leaseholder was found within the statement's timeout; the transaction did not commit."""
 
 
@@ -136,22 +138,22 @@ class ClocksApartError(UnavailableError):
     """A leaseholder's clock is so far behind the gateway's that it does not wait for a read's timestamp (rule T2)."""
 
 
-class DamagedError(UnavailableError, sqlstate="08006"):
+class DamagedError(UnavailableError, sqlstate=SqlState.CONNECTION_FAILURE):
     """A message from another node was corrupted in transit and counts as lost, so the call's outcome is unknown."""
 
 
-class LockTimeoutError(UnavailableError, sqlstate="55P03", retryable=False):
+class LockTimeoutError(UnavailableError, sqlstate=SqlState.LOCK_NOT_AVAILABLE, retryable=False):
     """A wait for a lock, or for users of the old catalog, exceeded `lock_timeout` or the node's limit."""
 
     def __init__(self, message: str = "canceling statement due to lock timeout", *, detail: str = "") -> None:
         super().__init__(message, detail=detail)
 
 
-class OutcomeUnknownError(TxndbError, sqlstate="08007"):
+class OutcomeUnknownError(TxndbError, sqlstate=SqlState.TRANSACTION_RESOLUTION_UNKNOWN):
     """The gateway timed out learning a sent commit's outcome (no quorum). It may have committed or aborted."""
 
 
-class QueryCanceledError(TxndbError, sqlstate="57014"):
+class QueryCanceledError(TxndbError, sqlstate=SqlState.QUERY_CANCELED):
     """The statement was cancelled by request or by its timeout."""
 
 
@@ -163,15 +165,15 @@ class SessionTimeoutError(SqlError):
     """A timeout that ends the whole session; its transaction is rolled back."""
 
 
-class ShutdownError(TxndbError, sqlstate="57P01"):
+class ShutdownError(TxndbError, sqlstate=SqlState.ADMIN_SHUTDOWN):
     """The node is shutting down."""
 
 
-class SnapshotTooOldError(TxndbError, sqlstate="72000"):
+class SnapshotTooOldError(TxndbError, sqlstate=SqlState.SNAPSHOT_TOO_OLD):
     """A read below the garbage-collection threshold; the versions it needs may be gone."""
 
 
-class LimitError(TxndbError, sqlstate="54000"):
+class LimitError(TxndbError, sqlstate=SqlState.PROGRAM_LIMIT_EXCEEDED):
     """A documented limit (`txndb.limits`) would be exceeded."""
 
 
@@ -179,32 +181,32 @@ class AnswerTooLargeError(LimitError):
     """Another node's reply does not fit in one frame. A request for fewer keys may succeed."""
 
 
-class DiskFullError(TxndbError, sqlstate="53100"):
+class DiskFullError(TxndbError, sqlstate=SqlState.DISK_FULL):
     """The store has no room left for proposals; reads go on."""
 
 
-class OverloadedError(TxndbError, sqlstate="53000", retryable=True):
+class OverloadedError(TxndbError, sqlstate=SqlState.INSUFFICIENT_RESOURCES, retryable=True):
     """The statement was refused before it began, because its tenant's queue at this node is full."""
 
 
-class InternalError(TxndbError, sqlstate="XX000"):
+class InternalError(TxndbError, sqlstate=SqlState.INTERNAL_ERROR):
     """An internal invariant does not hold; the message says which."""
 
 
-class CorruptionError(TxndbError, sqlstate="XX001"):
+class CorruptionError(TxndbError, sqlstate=SqlState.DATA_CORRUPTED):
     """Bytes on disk are not what was written and synced; the node must stop."""
 
 
-class StoreError(TxndbError, sqlstate="58000"):
+class StoreError(TxndbError, sqlstate=SqlState.SYSTEM_ERROR):
     """The store cannot be opened as asked: locked, foreign, half missing, or of another version."""
 
 
-class ProtocolError(TxndbError, sqlstate="08P01"):
+class ProtocolError(TxndbError, sqlstate=SqlState.PROTOCOL_VIOLATION):
     """A peer sent bytes that its protocol does not allow."""
 
 
 sql_error = SqlError
-"""The constructor for statement errors: `raise sql_error("22012", "division by zero")`."""
+"""The constructor for statement errors: `raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")`."""
 
 
 def statement_name(node: object) -> str:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import Load, Loaders, interval_parts, load_array, loader, precision_and_scale
 from txndb.pgwire.backend import Column
+from txndb.sqlstate import SqlState
 
 RawRows = list[list[bytes | None]]
 
@@ -45,7 +46,7 @@ def _library(name: str, extra: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         raise NotSupportedError(
-            f"this needs {name}: pip install 'txndb[{extra}]'", sqlstate="0A000"
+            f"this needs {name}: pip install 'txndb[{extra}]'", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
         ) from error
 
 
@@ -75,7 +76,9 @@ def arrow_table(columns: tuple[Column, ...], take: Callable[[], RawRows], loader
         try:
             arrays.append(_arrow_array(arrow, column, loaders.element_of(column.type_oid), rows, at))
         except (ValueError, TypeError, OverflowError) as error:
-            raise DataError(f'Arrow cannot hold column "{column.name}": {error}', sqlstate="22000") from error
+            raise DataError(
+                f'Arrow cannot hold column "{column.name}": {error}', sqlstate=SqlState.DATA_EXCEPTION
+            ) from error
     return arrow.Table.from_arrays(arrays, names=[column.name for column in columns])
 
 

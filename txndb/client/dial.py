@@ -25,10 +25,13 @@ from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import reason_of
 
 APPLICATION_NAME: Final = "txndb"
-_REFUSALS_PASSED: Final = frozenset(("57P03", "57P01", "53300"))
+_REFUSALS_PASSED: Final = frozenset(
+    (SqlState.CANNOT_CONNECT_NOW, SqlState.ADMIN_SHUTDOWN, SqlState.TOO_MANY_CONNECTIONS)
+)
 """A host that returns one of these is alive but not accepting connections, so the next host is tried."""
 
 _UNFIT: Final = {
@@ -129,7 +132,11 @@ class TcpDialer:
             except OSError as error:
                 host, port = hosts[index]
                 failure = more_telling(
-                    failure, lost(f"cannot connect to {host}:{port}: {reason_of(error)}", "08001")
+                    failure,
+                    lost(
+                        f"cannot connect to {host}:{port}: {reason_of(error)}",
+                        SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
+                    ),
                 )
             except OperationalError as error:
                 if error.sqlstate not in _REFUSALS_PASSED and not error.sqlstate.startswith("08"):
@@ -168,7 +175,8 @@ class TcpDialer:
         if not _fits(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(
-                f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}", "08001"
+                f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}",
+                SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
             )
         transport.sock.settimeout(None)
         return wire
@@ -229,7 +237,7 @@ class EmbeddedDialer:
         """Log in to the node."""
         shared = self._shared
         if shared is None:
-            raise lost("the connection is closed", "08003")
+            raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
         handed: deque[HandedRows] = deque()
         connect = partial(shared.node.connect, lambda rows, encode: handed.append(HandedRows(rows, encode)))
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 
 
 class Warning(Exception):
@@ -74,9 +75,16 @@ class NotSupportedError(DatabaseError):
     """The database does not support this feature."""
 
 
-RETRYABLE: Final = frozenset(("40001", "40P01", "53000", "57P03"))
+RETRYABLE: Final = frozenset(
+    (
+        SqlState.SERIALIZATION_FAILURE,
+        SqlState.DEADLOCK_DETECTED,
+        SqlState.INSUFFICIENT_RESOURCES,
+        SqlState.CANNOT_CONNECT_NOW,
+    )
+)
 
-_BY_CODE: Final[dict[str, type[DatabaseError]]] = {"40001": TransactionRetryError}
+_BY_CODE: Final[dict[str, type[DatabaseError]]] = {SqlState.SERIALIZATION_FAILURE: TransactionRetryError}
 _BY_CLASS: Final[dict[str, type[DatabaseError]]] = {
     "08": OperationalError,
     "0A": NotSupportedError,
@@ -128,7 +136,7 @@ def from_fields(fields: dict[str, str]) -> DatabaseError:
     )
 
 
-def lost(message: str, sqlstate: str = "08006") -> OperationalError:
+def lost(message: str, sqlstate: str = SqlState.CONNECTION_FAILURE) -> OperationalError:
     """Return the error for a lost connection."""
     return OperationalError(message, sqlstate=sqlstate)
 
@@ -136,4 +144,4 @@ def lost(message: str, sqlstate: str = "08006") -> OperationalError:
 def unknown_outcome(error: OperationalError) -> OperationalError:
     """Return the error for a COMMIT whose response was lost with the connection."""
     unknown = "the connection was lost during COMMIT: committed or not is unknown"
-    return OperationalError(unknown, sqlstate="08007", detail=error.message)
+    return OperationalError(unknown, sqlstate=SqlState.TRANSACTION_RESOLUTION_UNKNOWN, detail=error.message)

@@ -18,6 +18,7 @@ from txndb.client.errors import DataError, Error, InterfaceError
 from txndb.client.oids import ARRAY_OF, FIRST_DEFINED_OID, RANGES
 from txndb.client.wire import RawResult
 from txndb.client.wrapped import Multirange, Range
+from txndb.sqlstate import SqlState
 
 Load = Callable[[bytes], Any]
 
@@ -32,14 +33,18 @@ def _load_date(raw: bytes) -> datetime.date:
     try:
         return datetime.date.fromisoformat(raw.decode())
     except ValueError:
-        raise DataError(f"no Python date means {raw.decode()}", sqlstate="22008") from None
+        raise DataError(
+            f"no Python date means {raw.decode()}", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW
+        ) from None
 
 
 def _load_timestamp(raw: bytes) -> datetime.datetime:
     try:
         return datetime.datetime.fromisoformat(raw.decode())
     except ValueError:
-        raise DataError(f"no Python datetime means {raw.decode()}", sqlstate="22008") from None
+        raise DataError(
+            f"no Python datetime means {raw.decode()}", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW
+        ) from None
 
 
 _INTERVAL: Final = re.compile(
@@ -52,7 +57,10 @@ def interval_parts(raw: bytes) -> tuple[int, int, int]:
     """Parse an interval into months, days and microseconds."""
     found = _INTERVAL.match(raw.decode())
     if found is None:
-        raise DataError(f"{raw.decode()} is not an interval in the style postgres", sqlstate="22015")
+        raise DataError(
+            f"{raw.decode()} is not an interval in the style postgres",
+            sqlstate=SqlState.INTERVAL_FIELD_OVERFLOW,
+        )
     years, months, days, sign, hours, minutes, seconds, fraction = found.groups("0")
     clock_us = ((int(hours) * 60 + int(minutes)) * 60 + int(seconds)) * 1_000_000 + int(
         fraction.ljust(6, "0")
@@ -66,12 +74,14 @@ def _load_interval(raw: bytes) -> datetime.timedelta:
     try:
         return datetime.timedelta(years * 365 + (months - years * 12) * 30 + days, microseconds=clock_us)
     except OverflowError:
-        raise DataError(f"no Python timedelta means {raw.decode()}", sqlstate="22015") from None
+        raise DataError(
+            f"no Python timedelta means {raw.decode()}", sqlstate=SqlState.INTERVAL_FIELD_OVERFLOW
+        ) from None
 
 
 def _load_time(raw: bytes) -> datetime.time:
     if raw.startswith(b"24"):
-        raise DataError(f"no Python time means {raw.decode()}", sqlstate="22008")
+        raise DataError(f"no Python time means {raw.decode()}", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW)
     return datetime.time.fromisoformat(raw.decode())
 
 

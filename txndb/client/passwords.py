@@ -9,6 +9,7 @@ from base64 import b64decode, b64encode
 from typing import Final
 
 from txndb.client.errors import InterfaceError, NotSupportedError, OperationalError
+from txndb.sqlstate import SqlState
 
 _OK: Final = 0
 _CLEAR: Final = 3
@@ -20,7 +21,8 @@ _SASL_FINAL: Final = 12
 
 def _unbound() -> OperationalError:
     return OperationalError(
-        "channel_binding=require, but the server does not ask for SCRAM over TLS", sqlstate="28000"
+        "channel_binding=require, but the server does not ask for SCRAM over TLS",
+        sqlstate=SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
     )
 
 
@@ -53,9 +55,13 @@ class Login:
         if self._must_bind and code != _SASL and not (code == _SASL_CONTINUE and self._binding):
             raise _unbound()
         if code not in (_CLEAR, _MD5, _SASL, _SASL_CONTINUE):
-            raise NotSupportedError(f"the server asks for authentication method {code}", sqlstate="0A000")
+            raise NotSupportedError(
+                f"the server asks for authentication method {code}", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
+            )
         if not self._password:
-            raise InterfaceError("the server asks for a password and none was given", sqlstate="28P01")
+            raise InterfaceError(
+                "the server asks for a password and none was given", sqlstate=SqlState.INVALID_PASSWORD
+            )
         if code == _CLEAR:
             return self._password.encode() + b"\0"
         if code == _MD5:
@@ -66,12 +72,16 @@ class Login:
         try:
             return self._proof(data)
         except (ValueError, OverflowError):
-            raise OperationalError("the server's SCRAM challenge is malformed", sqlstate="08P01") from None
+            raise OperationalError(
+                "the server's SCRAM challenge is malformed", sqlstate=SqlState.PROTOCOL_VIOLATION
+            ) from None
 
     def must_be_complete(self) -> None:
         """Raise if the server admits the client without the proof that SCRAM or channel binding requires."""
         if self._binding and not self._confirmed:
-            raise OperationalError("the server does not know the password", sqlstate="28000")
+            raise OperationalError(
+                "the server does not know the password", sqlstate=SqlState.INVALID_AUTHORIZATION_SPECIFICATION
+            )
         if self._must_bind and not self._confirmed:
             raise _unbound()
 

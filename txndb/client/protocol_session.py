@@ -35,11 +35,12 @@ from txndb.client.wire import NextChunk, RawResult, Wire
 from txndb.lexical import code_start, without_comments
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import NotificationResponse
+from txndb.sqlstate import SqlState
 
 BATCH_ROWS: Final = 256
 """`executemany` sends this many rows between two reads. Their responses must fit in the socket's buffers."""
 
-_STALE: Final = frozenset(("26000", "0A000"))
+_STALE: Final = frozenset((SqlState.INVALID_SQL_STATEMENT_NAME, SqlState.FEATURE_NOT_SUPPORTED))
 _RESHAPES: Final = ("ALTER", "CREATE", "DROP")
 
 
@@ -180,7 +181,9 @@ class ProtocolSession:
                 raise
             raise errors.unknown_outcome(error) from error
         if failed:
-            raise errors.InternalError("the transaction had failed and was rolled back", sqlstate="25P02")
+            raise errors.InternalError(
+                "the transaction had failed and was rolled back", sqlstate=SqlState.IN_FAILED_SQL_TRANSACTION
+            )
 
     async def rollback(self) -> None:
         """Roll back the open transaction; a COPY … TO STDOUT that is half read ends with it."""

@@ -17,6 +17,7 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from txndb.client.connection import Connection, ConnectionState
 from txndb.client.errors import Error, ProgrammingError
+from txndb.sqlstate import SqlState
 
 ATTEMPTS_MAX: Final = 20
 PAUSE_FIRST_S: Final = 0.001
@@ -40,7 +41,11 @@ class RetryPolicy:
         self._failures += 1
         if self._failures >= self._attempts or not isinstance(error, Error):
             return False
-        return error.retryable or error.sqlstate in ("08006", "08003", "57P01")
+        return error.retryable or error.sqlstate in (
+            SqlState.CONNECTION_FAILURE,
+            SqlState.CONNECTION_DOES_NOT_EXIST,
+            SqlState.ADMIN_SHUTDOWN,
+        )
 
     def pause_s(self) -> float:
         """Return an exponential back-off with jitter, so that conflicting transactions do not retry together."""

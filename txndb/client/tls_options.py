@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from txndb.client.errors import InterfaceError
+from txndb.sqlstate import SqlState
 from txndb.tls.text import FileError, stamp
 from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
 
@@ -68,10 +69,13 @@ class TlsOptions(msgspec.Struct, frozen=True):
             context = self.new_context() if self.sslcrldir else _cached_context(self, stamps)
             return Tunnel(context, host if context.check_hostname or self.sslsni != "0" else None)
         except (FileError, ValueError) as error:
-            raise InterfaceError(str(error), sqlstate="08001") from None
+            raise InterfaceError(
+                str(error), sqlstate=SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION
+            ) from None
         except OSError as error:
             raise InterfaceError(
-                f"cannot use sslcert or sslcrl: {reason_of(error)}", sqlstate="08001"
+                f"cannot use sslcert or sslcrl: {reason_of(error)}",
+                sqlstate=SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
             ) from None
 
     def new_context(self) -> ssl.SSLContext:

@@ -20,6 +20,7 @@ from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import loader as loader
 from txndb.client.oids import ARRAY_OF
 from txndb.client.wrapped import Json, Multirange, Range
+from txndb.sqlstate import SqlState
 
 BYTEA_OID: Final = 17
 
@@ -40,9 +41,14 @@ def text_bytes(text: str) -> bytes:
         raw = text.encode()
     except UnicodeEncodeError as error:
         lone = ord(text[error.start])
-        raise DataError(f"UTF-8 text cannot contain the surrogate U+{lone:04X}", sqlstate="22021") from None
+        raise DataError(
+            f"UTF-8 text cannot contain the surrogate U+{lone:04X}",
+            sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE,
+        ) from None
     if 0 in raw:
-        raise DataError("PostgreSQL text cannot contain a zero character", sqlstate="22021")
+        raise DataError(
+            "PostgreSQL text cannot contain a zero character", sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE
+        )
     return raw
 
 
@@ -83,7 +89,9 @@ def _json(value: object) -> bytes:
     try:
         return json.dumps(value, allow_nan=False).encode()
     except (TypeError, ValueError) as error:
-        raise DataError(f"the value cannot be written as JSON: {error}", sqlstate="22P02") from None
+        raise DataError(
+            f"the value cannot be written as JSON: {error}", sqlstate=SqlState.INVALID_TEXT_REPRESENTATION
+        ) from None
 
 
 def _range(value: Range[Any]) -> Adapted:
@@ -143,7 +151,9 @@ def adapt(value: object) -> Adapted:
         for base in type(value).__mro__:
             if base in _ADAPTERS:
                 return _ADAPTERS[base](value)
-        raise NotSupportedError(f"cannot send a value of type {type(value).__name__}", sqlstate="0A000")
+        raise NotSupportedError(
+            f"cannot send a value of type {type(value).__name__}", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
+        )
     return adapter(value)
 
 

@@ -31,6 +31,7 @@ from txndb.client.waiting import BLOCKING, Waiter
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.platform import READABLE, WRITABLE, poll, receive_now, send_now
+from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import Tunnel, reason_of
 
 RECEIVE_BYTES: Final = 256 * 1024
@@ -167,7 +168,7 @@ class Wire:
 
     async def _send(self, data: bytes) -> None:
         if self._sock is None:
-            raise lost("the connection is closed", "08003")
+            raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
         try:
             await self._send_and_read(self._sock, data)
         except OSError as error:
@@ -223,7 +224,7 @@ class Wire:
 
     async def _receive(self) -> list[Any]:
         if self._sock is None:
-            raise lost("the connection is closed", "08003")
+            raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
         try:
             sock = self._sock
             try:
@@ -282,7 +283,9 @@ class Wire:
             self._key = (message.process_id, message.secret)
         elif isinstance(message, Malformed):
             self._drop()
-            raise InternalError(f"the server broke the protocol: {message.error}", sqlstate="08P01")
+            raise InternalError(
+                f"the server broke the protocol: {message.error}", sqlstate=SqlState.PROTOCOL_VIOLATION
+            )
 
     async def roundtrip(self, data: bytes, ready: int = 1) -> list[RawResult]:
         """Send, read `ready` ReadyForQuery messages, and return the results. The first error is raised at the end."""

@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from txndb.client.errors import DataError
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 
@@ -27,7 +28,9 @@ class Range(msgspec.Struct, Generic[T], frozen=True):
 
     def __post_init__(self) -> None:
         if self.bounds not in ("[)", "[]", "(]", "()"):
-            raise DataError(f"{self.bounds!r} are not the bounds of a range", sqlstate="22000")
+            raise DataError(
+                f"{self.bounds!r} are not the bounds of a range", sqlstate=SqlState.DATA_EXCEPTION
+            )
 
 
 class Multirange(list[Range[T]]):

@@ -18,6 +18,7 @@ from txndb.errors import TxndbError, sql_error
 from txndb.ids import NodeId
 from txndb.raft import quorum
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sqlstate import SqlState
 
 LOOK_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
@@ -122,7 +123,7 @@ class Health:
         present = self.present()
         away = ", ".join(f"node {one.node}" for one in self._node.all_members() if one.node not in present)
         return sql_error(
-            "57P03",
+            SqlState.CANNOT_CONNECT_NOW,
             f"the cluster has no quorum: node {self._node.node} gets no answer from {away}",
             hint="Start those nodes, or repair the network between them. If they are lost for good, restore a "
             "backup or see `txndb node recover --help`.",

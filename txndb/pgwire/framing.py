@@ -23,6 +23,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from txndb.errors import ProtocolError, TxndbError, sql_error
+from txndb.sqlstate import SqlState
 
 _unpack_header = struct.Struct("!BI").unpack_from
 unpack_u32 = struct.Struct("!I").unpack_from
@@ -65,7 +66,10 @@ def zstring(text: str) -> bytes:
     """Encode a zero-terminated string. A zero inside it is an error, because it would end the string early."""
     raw = text.encode()
     if 0 in raw:
-        raise sql_error("22021", "a text sent to a PostgreSQL peer cannot contain a zero character")
+        raise sql_error(
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE,
+            "a text sent to a PostgreSQL peer cannot contain a zero character",
+        )
     return raw + b"\0"
 
 
@@ -100,7 +104,9 @@ def decode_error(kind: int, error: Exception) -> TxndbError:
     """Return the error for a body that its decoder could not parse."""
     if isinstance(error, UnicodeDecodeError):
         bad = " ".join(f"0x{byte:02x}" for byte in error.object[error.start : error.start + 1])
-        return sql_error("22021", f'invalid byte sequence for encoding "UTF8": {bad}')
+        return sql_error(
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE, f'invalid byte sequence for encoding "UTF8": {bad}'
+        )
     return ProtocolError(f"invalid message format in message type {chr(kind)!r}")
 
 
@@ -229,11 +235,11 @@ class Framer(Generic[M]):
         limit = self._length_limits.get(kind, 0)
         if limit > 4 and 4 <= length <= self._drop_max:
             text = f"message of type {chr(kind)!r} has {length} bytes, more than the {limit} allowed"
-            return Malformed(sql_error("54000", text), False, chr(kind))
+            return Malformed(sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, text), False, chr(kind))
         self._dead = True
         if not limit:
             return Malformed(ProtocolError(f"invalid message type {kind}"), True)
         if length < 4:
             return Malformed(ProtocolError("invalid message length"), True)
         text = f"message of type {chr(kind)!r} has {length} bytes, more than the {limit} allowed"
-        return Malformed(sql_error("54000", text), True)
+        return Malformed(sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, text), True)

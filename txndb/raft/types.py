@@ -15,6 +15,7 @@ import msgspec
 from txndb import limits
 from txndb.errors import CorruptionError, ProtocolError, TxndbError, UnavailableError
 from txndb.ids import ReplicaId
+from txndb.sqlstate import SqlState
 
 NO_REPLICA = ReplicaId(0)
 NEVER_US = 1 << 62
@@ -42,7 +43,7 @@ class ProposalDropped(UnavailableError):
     """The leader cannot accept this proposal now, and nothing was proposed. The message says why."""
 
 
-class ConfigRefused(TxndbError, sqlstate="55000"):
+class ConfigRefused(TxndbError, sqlstate=SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE):
     """The proposed membership is not one that may follow the present one."""
 
 

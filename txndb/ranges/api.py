@@ -14,6 +14,7 @@ import msgspec
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.sqlstate import SqlState
 from txndb.storage.history import Period
 
 Span = tuple[bytes, bytes | None]
@@ -502,14 +503,18 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 ANSWER_TOO_LARGE = Refused(
-    "54000", f"an answer of more than {ANSWER_BYTES_MAX} bytes is not given at once", "answer too large"
+    SqlState.PROGRAM_LIMIT_EXCEEDED,
+    f"an answer of more than {ANSWER_BYTES_MAX} bytes is not given at once",
+    "answer too large",
 )
 """Replaces a response that does not fit in a frame, so that the request can be split. Its detail identifies it."""
 
-TOO_OLD = Refused("72000", "snapshot too old: the versions it needs may be collected already")
+TOO_OLD = Refused(
+    SqlState.SNAPSHOT_TOO_OLD, "snapshot too old: the versions it needs may be collected already"
+)
 
 CLOCKS_APART = Refused(
-    "57P03",
+    SqlState.CANNOT_CONNECT_NOW,
     f"the node's clock is more than {FUTURE_US_MAX // 1_000_000} s ahead of that of a range's leaseholder",
     "One of the two is wrong.",
 )

@@ -76,6 +76,7 @@ from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
 from txndb.ranges.state import UNBOUNDED, Effect, PreparedAttempt, RangeState, Verdict
 from txndb.ranges.waits import Parked, Waits
+from txndb.sqlstate import SqlState
 from txndb.storage import mvcc
 
 __all__ = ["Handle", "Handover", "Leadership", "Leaseholder", "Matcher"]
@@ -469,7 +470,7 @@ class Leaseholder:
         blockers = self.locks.blockers(waiter)
         holder = f" behind transaction {blockers[0].attempt.hex()}" if blockers else ""
         return api.Refused(
-            "55P03",
+            SqlState.LOCK_NOT_AVAILABLE,
             "canceling statement due to lock timeout",
             f"It waited for {waiter.handle[1].wait_us // 1000} ms{holder}.",
         )
@@ -668,7 +669,7 @@ class Leaseholder:
     ) -> bool:
         """Lock, or park the request in the lock table for as long as it may wait."""
         if request.wait_policy == api.NOWAIT and self.locks.is_taken(entry, items):
-            raise SqlError("55P03", "could not obtain lock")
+            raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
         now_us = self.clock.source.monotonic_us()
         due_us = now_us + request.wait_us if request.wait_us else 0
         if self.locks.acquire(entry, items, (handle, request), due_us, request.grace_us):
@@ -1352,7 +1353,7 @@ class Leaseholder:
         if descriptor.outgoing:
             return api.Moved([])  # not in a joint configuration, which ends by itself (G7)
         if request.key < META_END:
-            return api.Refused("0A000", "the index of ranges must stay in one range")
+            return api.Refused(SqlState.FEATURE_NOT_SUPPORTED, "the index of ranges must stay in one range")
         if self._split is not None:
             self._waits.for_split(handle, request)
             return None

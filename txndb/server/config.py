@@ -21,13 +21,14 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, SqlError, StoreError
 from txndb.limits import CEILINGS, DRAIN_S, NodeLimits
 from txndb.sql.session.settings import Settings
+from txndb.sqlstate import SqlState
 
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORTS: Final = {"sql": 7432, "rpc": 7433, "http": 7480}
 PROCESSES_MAX: Final = 256
 
 
-class ConfigError(StoreError, sqlstate="F0000"):
+class ConfigError(StoreError, sqlstate=SqlState.CONFIG_FILE_ERROR):
     """The node was started with options that do not make sense."""
 
 

@@ -13,6 +13,7 @@ from typing import IO, Final
 
 from txndb.client import DataError
 from txndb.lexical import without_comments
+from txndb.sqlstate import SqlState
 
 _PIECE_BYTES: Final = 64 * 1024
 _MARKS: Final = (
@@ -44,7 +45,7 @@ def file_data(sql: str, file: IO[bytes]) -> Iterator[bytes]:
         raise DataError(
             "the data looks like UTF-16 text without a byte-order mark",
             hint="Convert the file to UTF-8.",
-            sqlstate="22021",
+            sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE,
         )
     yield from _pieces(first, file)
 
@@ -63,7 +64,7 @@ def _as_utf8(pieces: Iterator[bytes], name: str, codec: str) -> Iterator[bytes]:
         decoder.decode(b"", final=True)
     except UnicodeError:
         message = f"the data is marked as {name} text, and holds something else"
-        raise DataError(message, sqlstate="22021") from None
+        raise DataError(message, sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE) from None
 
 
 def _must_agree(sql: str, name: str) -> None:
@@ -73,5 +74,5 @@ def _must_agree(sql: str, name: str) -> None:
         raise DataError(
             f"the data is marked as {name} text, and the statement says it is {declared[1]}",
             hint="Leave out ENCODING: the mark is enough.",
-            sqlstate="22021",
+            sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE,
         )

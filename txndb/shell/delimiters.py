@@ -11,13 +11,14 @@ from typing import Final
 
 from txndb.client import DataError
 from txndb.lexical import without_comments
+from txndb.sqlstate import SqlState
 
 _SAMPLE_BYTES: Final = 64 * 1024
 _SAMPLE_ROWS: Final = 20
 _NAMES: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "pipes"}
 _OPTIONS: Final = re.compile(r"\bstdin\b(.*)", re.IGNORECASE | re.DOTALL)
 _DELIMITER: Final = re.compile(r"\bdelimiter\s+(?:as\s+)?e?'(\\t|.)'", re.IGNORECASE)
-_WRONG_SHAPE: Final = ("22P04", "22001")
+_WRONG_SHAPE: Final = (SqlState.BAD_COPY_FILE_FORMAT, SqlState.STRING_DATA_RIGHT_TRUNCATION)
 """The errors of a row with the wrong number of fields, and of a whole line that is too long for the first column."""
 
 

@@ -12,6 +12,7 @@ import click
 from txndb.client import Connection, InterfaceError, connect
 from txndb.shell.arguments import CommandError
 from txndb.shell.script import decoded
+from txndb.sqlstate import SqlState
 
 
 def log_in(target: str, *, autocommit: bool = True) -> Connection:
@@ -20,7 +21,9 @@ def log_in(target: str, *, autocommit: bool = True) -> Connection:
     try:
         return attempt()
     except InterfaceError as error:
-        if error.sqlstate != "28P01" or not (os.environ.get("PGPASSWORD") or sys.stdin.isatty()):
+        if error.sqlstate != SqlState.INVALID_PASSWORD or not (
+            os.environ.get("PGPASSWORD") or sys.stdin.isatty()
+        ):
             raise
     return attempt(password=os.environ.get("PGPASSWORD") or _ask("Password"))
 

@@ -29,6 +29,7 @@ from txndb.shell.statements import (
     spans,
     split_command,
 )
+from txndb.sqlstate import SqlState
 
 _INCLUDES_MAX: Final = 16
 _CHANGES_NAMES: Final = ("CREATE", "DROP", "ALTER", "SET", "RESET")
@@ -185,7 +186,7 @@ class Runner:
             try:
                 self._tag(self.conn.copy_in(sql, sample))
             except DataError as error:
-                if error.sqlstate == "22021" and not error.hint:
+                if error.sqlstate == SqlState.CHARACTER_NOT_IN_REPERTOIRE and not error.hint:
                     error.hint = "Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252')."
                 error.hint = error.hint or sample.delimiter_hint(sql, error)
                 raise

@@ -25,6 +25,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_setting
 from txndb.sql.session.temporary import left_behind
 from txndb.sql.session.tenants import assign_tenant
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 
@@ -36,12 +37,14 @@ async def open_session(
         catalog = await block.catalog_for(named("role", user), named("database", database))
     role = catalog.role(user)
     if role is None:
-        raise sql_error("28000", f'role "{user}" does not exist')
+        raise sql_error(SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" does not exist')
     if not role.login:
-        raise sql_error("28000", f'role "{user}" is not permitted to log in')
+        raise sql_error(
+            SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" is not permitted to log in'
+        )
     found = catalog.database(database)
     if found is None:
-        raise sql_error("3D000", f'database "{database}" does not exist')
+        raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{database}" does not exist')
     _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
     session = _new_session(services, catalog, role, found, options or {})
     if found.id not in services.swept:
@@ -105,16 +108,23 @@ def _new_session(
 def _check_admission(services: SqlServices, may: AclChecker, role: RoleDesc, database: DatabaseDesc) -> None:
     options = recorded(database)
     if not options.get("datallowconn", True):
-        raise sql_error("55000", f'database "{database.name}" is not currently accepting connections')
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'database "{database.name}" is not currently accepting connections',
+        )
     if not may.has(database, CONNECT):
         detail = "User does not have CONNECT privilege."
-        raise sql_error("42501", f'permission denied for database "{database.name}"', detail=detail)
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE,
+            f'permission denied for database "{database.name}"',
+            detail=detail,
+        )
     limited = role.connection_limit >= 0 and not role.superuser
     if limited and sum(one.role_id == role.id for one in services.sessions.here) >= role.connection_limit:
-        raise sql_error("53300", f'too many connections for role "{role.name}"')
+        raise sql_error(SqlState.TOO_MANY_CONNECTIONS, f'too many connections for role "{role.name}"')
     limit = -1 if role.superuser else options.get("datconnlimit", -1)
     if limit >= 0 and sum(one.database_id == database.id for one in services.sessions.states()) >= limit:
-        raise sql_error("53300", f'too many connections for database "{database.name}"')
+        raise sql_error(SqlState.TOO_MANY_CONNECTIONS, f'too many connections for database "{database.name}"')
 
 
 def _apply_defaults(

@@ -27,6 +27,7 @@ from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.loop import VirtualLoop
+from txndb.sqlstate import SqlState
 from txndb.tools.retryfilter import RetryFilter
 
 WIRE_US: Final = 60
@@ -175,7 +176,7 @@ class SimulatedWire(Wire):
 
     async def _send(self, data: bytes) -> None:
         if self.closed:
-            raise lost("the connection is closed", "08003")
+            raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
         try:
             self._link.sendall(data)
         except OSError as error:

@@ -43,6 +43,7 @@ from txndb.sim.machine.network import Network, NetworkOptions
 from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
+from txndb.sqlstate import SqlState
 from txndb.testing.link import Link, SimulatedWire
 from txndb.tools.retryfilter import FailurePlan, RetryFilter
 
@@ -286,9 +287,19 @@ class _Dialer:
                 wire = SimulatedWire(self._world.dial(node), partial(self._world.dial, node))
                 await wire.start(self._user, "", {"database": self._database, **settings})
             except (OSError, TxndbError) as error:
-                failure = more_telling(failure, lost(f"cannot connect to node {node}: {error}", "08001"))
+                failure = more_telling(
+                    failure,
+                    lost(
+                        f"cannot connect to node {node}: {error}",
+                        SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
+                    ),
+                )
             except OperationalError as error:
-                if error.sqlstate not in ("57P03", "57P01", "53300") and not error.sqlstate.startswith("08"):
+                if error.sqlstate not in (
+                    SqlState.CANNOT_CONNECT_NOW,
+                    SqlState.ADMIN_SHUTDOWN,
+                    SqlState.TOO_MANY_CONNECTIONS,
+                ) and not error.sqlstate.startswith("08"):
                     raise
                 failure = more_telling(failure, error)
             else:

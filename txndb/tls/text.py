@@ -8,9 +8,10 @@ from pathlib import Path
 
 from txndb.errors import StoreError
 from txndb.platform import HAS_FILE_MODES
+from txndb.sqlstate import SqlState
 
 
-class FileError(StoreError, sqlstate="F0000"):
+class FileError(StoreError, sqlstate=SqlState.CONFIG_FILE_ERROR):
     """A certificate, a key or a file of rules cannot be used."""
 
 

@@ -26,6 +26,7 @@ import msgspec
 
 from txndb.client import Error
 from txndb.errors import SqlError
+from txndb.sqlstate import SqlState
 from txndb.tools.connections import BenchConnection, DriverConnection
 
 WARM_UP_S: Final = 0.5
@@ -286,7 +287,9 @@ def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows
             workload.load(connection, rows)
         workers = [Client(urls[i % len(urls)], i) for i in range(clients)]
     except Error as e:
-        raise SqlError(e.sqlstate or "08006", f"cannot prepare the benchmark: {str(e).strip()}") from None
+        raise SqlError(
+            e.sqlstate or SqlState.CONNECTION_FAILURE, f"cannot prepare the benchmark: {str(e).strip()}"
+        ) from None
     gate = threading.Barrier(clients + 1)
     threads = [
         threading.Thread(target=_drive, args=(client, workload, gate, seconds), daemon=True)

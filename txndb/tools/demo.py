@@ -30,6 +30,7 @@ from txndb.aio import Connection
 from txndb.client import Error, InterfaceError, OperationalError
 from txndb.errors import TxndbError
 from txndb.server.peers.rpc import RpcClient
+from txndb.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster, LocalNode
 
 ACCOUNTS: Final = 1000
@@ -262,12 +263,17 @@ class Demo:
                 self.tally.committed()
                 return
             except Error as e:
-                if e.fields.get("C") == "08007":  # reported by the gateway, not by the driver
+                if (
+                    e.fields.get("C") == SqlState.TRANSACTION_RESOLUTION_UNKNOWN
+                ):  # reported by the gateway, not by the driver
                     self.tally.ambiguous += 1
                     self.tally.unresolved.append(name)
                 elif not e.fields and committing:
                     self.tally.unresolved.append(name)  # the gateway is gone: another one will know
-                if e.sqlstate not in ("40001", "57P03") or conn.lost:
+                if (
+                    e.sqlstate not in (SqlState.SERIALIZATION_FAILURE, SqlState.CANNOT_CONNECT_NOW)
+                    or conn.lost
+                ):
                     raise
                 committing = False
                 self.tally.retries += 1

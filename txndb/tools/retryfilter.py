@@ -30,13 +30,14 @@ import msgspec
 
 from txndb.pgwire import backend
 from txndb.pgwire.framing import message
+from txndb.sqlstate import SqlState
 
 _LENGTH: Final = struct.Struct("!I")
 _READY: Final = ord("Z")
 _RETRY_FIELDS: Final = (
     ("S", "ERROR"),
     ("V", "ERROR"),
-    ("C", "40001"),
+    ("C", SqlState.SERIALIZATION_FAILURE),
     ("M", "could not serialize access: a failure on demand"),
     ("D", "Reason: the test asked for it."),
     ("H", "Replay the whole transaction."),
@@ -44,7 +45,7 @@ _RETRY_FIELDS: Final = (
 _FAILED_FIELDS: Final = (
     ("S", "ERROR"),
     ("V", "ERROR"),
-    ("C", "25P02"),
+    ("C", SqlState.IN_FAILED_SQL_TRANSACTION),
     ("M", "current transaction is aborted, commands ignored until end of transaction block"),
 )
 _REFUSED_TLS: Final = (b"N", b"NN")

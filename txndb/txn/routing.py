@@ -38,6 +38,7 @@ from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.limits import STATEMENT_TIMEOUT_US
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sqlstate import SqlState
 from txndb.txn.tracing import RANGES_READ
 
 RETRY_MIN_US = 5_000
@@ -162,11 +163,11 @@ class Transmissions:
 
 
 _REFUSALS: dict[str, type[TxndbError]] = {
-    "72000": SnapshotTooOldError,
-    "57P03": UnavailableError,
-    "55P03": LockTimeoutError,
-    "54000": LimitError,
-    "53100": DiskFullError,
+    SqlState.SNAPSHOT_TOO_OLD: SnapshotTooOldError,
+    SqlState.CANNOT_CONNECT_NOW: UnavailableError,
+    SqlState.LOCK_NOT_AVAILABLE: LockTimeoutError,
+    SqlState.PROGRAM_LIMIT_EXCEEDED: LimitError,
+    SqlState.DISK_FULL: DiskFullError,
 }
 
 

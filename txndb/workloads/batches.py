@@ -16,6 +16,7 @@ from typing import Final
 from txndb.checkers.history import History
 from txndb.checkers.register import check_registers
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import RefusedError, SqlClient, meet, wander
 from txndb.workloads.register import check_unordered
 
@@ -76,7 +77,7 @@ class Batches:
             try:
                 await client.single(_INSERT, (key, new), writes=True)
             except TxndbError as error:
-                if error.code != "23505":
+                if error.code != SqlState.UNIQUE_VIOLATION:
                     raise
                 return False
             return True
@@ -91,7 +92,7 @@ class Batches:
             try:
                 await client.single(f"UPDATE batched SET v = $2, parent = 2 WHERE {where}", (key, new))
             except TxndbError as error:
-                if error.code != "23503":
+                if error.code != SqlState.FOREIGN_KEY_VIOLATION:
                     raise
             raise RefusedError("the parent or the row is missing")
 

@@ -13,6 +13,7 @@ from random import Random
 from typing import Final
 
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _KEYS: Final = 6
@@ -77,7 +78,7 @@ _DEFINITIONS: Final = (
     ),
 )
 _DEFINING: Final = 0.35
-_EXPECTED: Final = ("23505", "23514")
+_EXPECTED: Final = (SqlState.UNIQUE_VIOLATION, SqlState.CHECK_VIOLATION)
 """Expected errors: two MERGEs of one key at READ COMMITTED, and the amount that the domain bans."""
 _WRONG: Final = (
     "SELECT e::text FROM books.entry e, books.total t WHERE (stamp, state, (copy).n, upper(span), e.n <> banned) "

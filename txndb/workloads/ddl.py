@@ -22,6 +22,7 @@ from typing import Any, Final
 from txndb.checkers.history import History
 from txndb.checkers.schema import check_schema
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.books import Books
 from txndb.workloads.foreign_keys import ForeignKeyTables
@@ -250,7 +251,7 @@ class Ddl:
         try:
             await client.single("CREATE UNIQUE INDEX never ON pairs (d)", writes=True)
         except TxndbError as error:
-            if error.code != "23505":
+            if error.code != SqlState.UNIQUE_VIOLATION:
                 raise
         else:
             self._problems.append("a unique index was made over duplicates")

@@ -13,11 +13,12 @@ from random import Random
 from typing import Final
 
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _PARENTS: Final = 4
-_VIOLATED: Final = "23503"
-_CHECKS_PENDING: Final = "55006"
+_VIOLATED: Final = SqlState.FOREIGN_KEY_VIOLATION
+_CHECKS_PENDING: Final = SqlState.OBJECT_IN_USE
 _CHANGES: Final = (
     "INSERT INTO parents VALUES ($1) ON CONFLICT DO NOTHING",
     "INSERT INTO children VALUES ($2, $1)",
@@ -128,7 +129,7 @@ class ForeignKeyTables:
             try:
                 parents, named = await client.transaction(read, _SNAPSHOT)
             except TxndbError as error:
-                if error.code != "0A000":  # older members cannot export
+                if error.code != SqlState.FEATURE_NOT_SUPPORTED:  # older members cannot export
                     raise
                 parents, named = await client.transaction(partial(_read, client), _SNAPSHOT)
             if not named <= parents:
@@ -151,7 +152,9 @@ class ForeignKeyTables:
                         f"snapshot {identifier} had {expected}, and its importer read {seen}"
                     )
             except TxndbError as error:
-                if error.code != "22023":  # the exporter has ended, or cannot be reached
+                if (
+                    error.code != SqlState.INVALID_PARAMETER_VALUE
+                ):  # the exporter has ended, or cannot be reached
                     raise
 
         await client.operation("kin import", None, identifier, perform)

@@ -14,6 +14,7 @@ from typing import Final
 from txndb.checkers import uniqueids
 from txndb.checkers.history import History
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import (
     READ_COMMITTED,
     ConnectionLostError,
@@ -84,7 +85,7 @@ class Locks:
                     increment_if_held if _KINDS[key] is _SESSION else increment, READ_COMMITTED
                 )
             except TxndbError as error:
-                if error.code not in ("55P03", "40P01"):
+                if error.code not in (SqlState.LOCK_NOT_AVAILABLE, SqlState.DEADLOCK_DETECTED):
                     raise
                 await client.leave()
                 raise RefusedError(error.message) from None

@@ -16,14 +16,15 @@ from typing import Any, Final, TypeVar
 
 from txndb.checkers.history import History, Op
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import QueryResult, RefusedError, SqlClient
 from txndb.workloads.cells import Cells, Execute, Named
 
 T = TypeVar("T")
 Micro = list[Any]
 """A micro-operation: [f, key, value]."""
-_UNDEFINED_TABLE: Final = "42P01"
-_BEFORE_THE_DATABASE: Final = "22023"
+_UNDEFINED_TABLE: Final = SqlState.UNDEFINED_TABLE
+_BEFORE_THE_DATABASE: Final = SqlState.INVALID_PARAMETER_VALUE
 _STALL_S: Final = 1.5
 """This is longer than `deadlock_timeout`, after which an older transaction wounds the holder of a lock (rule K9)."""
 PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"

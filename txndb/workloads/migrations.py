@@ -14,6 +14,7 @@ from typing import Any, Final
 from txndb.checkers import sets
 from txndb.checkers.history import History
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import READ_COMMITTED, RefusedError, SqlClient, meet
 from txndb.workloads.verdicts import findings
 
@@ -40,7 +41,12 @@ _ADD_FOREIGN_KEY: Final = (
 _DROP_FOREIGN_KEY: Final = ("ALTER TABLE remarks DROP CONSTRAINT IF EXISTS about", "DELETE FROM remarks")
 _ORPHANS: Final = "SELECT code FROM remarks WHERE code NOT IN (SELECT code FROM inbox)"
 _ELEMENTS: Final = "SELECT element FROM inbox UNION ALL SELECT element FROM archive"
-_EXPECTED_ERRORS: Final = ("40P01", "55P03", "23503", "42710")
+_EXPECTED_ERRORS: Final = (
+    SqlState.DEADLOCK_DETECTED,
+    SqlState.LOCK_NOT_AVAILABLE,
+    SqlState.FOREIGN_KEY_VIOLATION,
+    SqlState.DUPLICATE_OBJECT,
+)
 """These are a deadlock, a lock timeout, a remark on a row that is gone, and a foreign key that exists already."""
 
 

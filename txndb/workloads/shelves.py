@@ -10,11 +10,12 @@ from random import Random
 from typing import Any, Final
 
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _ITEMS: Final = 4
 _PLACES: Final = 9
-_EXPECTED: Final = ("42P01", "42P07")
+_EXPECTED: Final = (SqlState.UNDEFINED_TABLE, SqlState.DUPLICATE_TABLE)
 """Expected errors: the middle partition does not exist, or already exists."""
 _SET_UP: Final = (
     "CREATE TABLE shelves (item INT, place INT, PRIMARY KEY (place, item)) PARTITION BY RANGE (place)",

@@ -13,6 +13,7 @@ from typing import Final
 from txndb.checkers import g2
 from txndb.checkers.history import History
 from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import READ_COMMITTED, RefusedError, SqlClient, meet
 from txndb.workloads.verdicts import findings
 
@@ -109,8 +110,8 @@ async def _is_absent(client: SqlClient, way: str, key: int, other: int) -> bool:
     try:
         rows = (await client.statement(sql, (key,))).rows
     except TxndbError as error:
-        if error.code not in ("23503", "55P03"):
+        if error.code not in (SqlState.FOREIGN_KEY_VIOLATION, SqlState.LOCK_NOT_AVAILABLE):
             raise
         await client.statement("ROLLBACK TO SAVEPOINT look")
-        return error.code == "23503"
+        return error.code == SqlState.FOREIGN_KEY_VIOLATION
     return way != _FOREIGN_KEY and bool(rows) == (way in _ABSENT)

@@ -12,11 +12,12 @@ from random import Random
 from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _KEYS: Final = 8
 _TAGS: Final = 3
-_EXPECTED: Final = ("23505", "55000")
+_EXPECTED: Final = (SqlState.UNIQUE_VIOLATION, SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE)
 """Expected errors: duplicates, and an index that was dropped during its build."""
 _CHANGES: Final = (
     "INSERT INTO tags VALUES ({k}, {n}, ARRAY[{tag}])",
@@ -99,7 +100,9 @@ class Tags:
                 else:
                     await client.transaction(lambda: client.statement(sql), begin)
             except TxndbError as error:
-                if error.code not in _EXPECTED and not (error.code == "0A000" and sql in _NEWER_DEFINITIONS):
+                if error.code not in _EXPECTED and not (
+                    error.code == SqlState.FEATURE_NOT_SUPPORTED and sql in _NEWER_DEFINITIONS
+                ):
                     raise
                 await client.leave()
 

@@ -19,6 +19,7 @@ from txndb.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.sql.session.cluster import RangeShape
+from txndb.sqlstate import SqlState
 
 
 class Control:
@@ -79,7 +80,11 @@ class Control:
         for demands in (*(demands for demands, _ in zone.constraints), *zone.lease_preferences):
             if not any(meets(locality, demands) for locality in self._localities()):
                 hint = "See txndb_internal.nodes, and --locality."
-                raise sql_error("22023", f'no node\'s locality matches "{",".join(demands)}"', hint=hint)
+                raise sql_error(
+                    SqlState.INVALID_PARAMETER_VALUE,
+                    f'no node\'s locality matches "{",".join(demands)}"',
+                    hint=hint,
+                )
 
     async def alter_node(self, node: int, action: str) -> None:
         decommissioner = self._placement.decommissioner
@@ -117,6 +122,7 @@ def _checked(policy: Policy) -> Policy:
     for zone in map(policy.zone_of, (0, *policy.tables)):
         if (count := sum(count for _, count in zone.constraints)) > zone.num_replicas:
             raise sql_error(
-                "22023", f"constraints would name {count} replicas where num_replicas is {zone.num_replicas}"
+                SqlState.INVALID_PARAMETER_VALUE,
+                f"constraints would name {count} replicas where num_replicas is {zone.num_replicas}",
             )
     return policy

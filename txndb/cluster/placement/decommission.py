@@ -21,6 +21,7 @@ from txndb.errors import sql_error
 from txndb.ids import NodeId
 from txndb.ranges.descriptor import node_of
 from txndb.sql.catalog.store import descriptor_key
+from txndb.sqlstate import SqlState
 
 STOPPING_US: Final = 60_000_000
 """A node that has not stopped after this time is refused anyway."""
@@ -44,7 +45,10 @@ class Decommissioner:
         def change(policy: Policy) -> Policy:
             incarnation = self._member(policy, one).incarnation
             if not any(view.takes for view in self._store_pool.views().values() if view.node != one):
-                raise sql_error("55000", f"node {one} cannot be drained: no other node can take its leases")
+                raise sql_error(
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                    f"node {one} cannot be drained: no other node can take its leases",
+                )
             return replace(policy, drained=policy.drained | {one: incarnation})
 
         await self._keeper.change(change)
@@ -77,11 +81,13 @@ class Decommissioner:
     def _member(self, policy: Policy, one: NodeId) -> Member:
         if policy.stage(one) >= DecommissionStage.STOPPING:
             hint = "Its machine can join as a new node, with an empty data directory."
-            raise sql_error("55000", f"node {one} is decommissioned", hint=hint)
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f"node {one} is decommissioned", hint=hint
+            )
         for member in self._node.all_members():
             if member.node == one:
                 return member
-        raise sql_error("42704", f"node {one} does not exist")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"node {one} does not exist")
 
     def _check_not_needed(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
         """Raise 55000 if some zone needs the node. Zones of `dropped` tables stay until GC, and do not count."""
@@ -98,7 +104,7 @@ class Decommissioner:
             if count < zone.num_replicas:
                 whose = "the zone of a table" if table_id else "the default zone"
                 raise sql_error(
-                    "55000",
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
                     f"node {one} cannot be decommissioned: {whose} has num_replicas = {zone.num_replicas}, "
                     f"and the live nodes left to hold them would number {count}",
                     hint="Add a node first, or change the zone; see txndb_internal.zones.",

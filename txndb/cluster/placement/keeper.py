@@ -19,6 +19,7 @@ from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import CLUSTER, store_key
 from txndb.errors import sql_error
 from txndb.ids import TIMESTAMP_MAX, NodeId
+from txndb.sqlstate import SqlState
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.versions import Since
@@ -105,5 +106,7 @@ def must_be_upgraded(node: NodeRole) -> None:
     """Raise 55000 if the cluster may have members of releases without placement."""
     if node.version_in_use < Since.PLACEMENT:
         raise sql_error(
-            "55000", "this needs cluster version 3", hint="Finish the upgrade of all nodes first."
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "this needs cluster version 3",
+            hint="Finish the upgrade of all nodes first.",
         )

@@ -13,6 +13,7 @@ from txndb.errors import TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.types.core import INTERVAL
 from txndb.sql.types.datetime.interval import sort_key
+from txndb.sqlstate import SqlState
 
 REPLICAS_MAX: Final = 9
 TEXT_MAX: Final = 4096
@@ -138,7 +139,9 @@ def kind_of(kinds: Mapping[str, SettingType], name: str) -> SettingType:
     """Return the type of a setting or zone option. Raises 42704 for an unknown name."""
     if name not in kinds:
         what = "cluster setting" if kinds is SETTINGS else "zone option"
-        raise sql_error("42704", f'unrecognized {what} "{name}"', hint=f"There are: {', '.join(kinds)}.")
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'unrecognized {what} "{name}"', hint=f"There are: {', '.join(kinds)}."
+        )
     return kinds[name]
 
 
@@ -146,10 +149,14 @@ def read_value(kinds: Mapping[str, SettingType], name: str, text: str) -> Any:
     """Parse the value of a setting or zone option. Raises 22023 if it is invalid."""
     kind = kind_of(kinds, name)
     if len(text) > TEXT_MAX:
-        raise sql_error("54000", f'the value for "{name}" has more than {TEXT_MAX} characters')
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f'the value for "{name}" has more than {TEXT_MAX} characters'
+        )
     try:
         return kind.read(text.strip())
     except ValueError:
         raise sql_error(
-            "22023", f'invalid value for "{name}": "{text}"', hint=f"Expected {kind.expected}."
+            SqlState.INVALID_PARAMETER_VALUE,
+            f'invalid value for "{name}": "{text}"',
+            hint=f"Expected {kind.expected}.",
         ) from None

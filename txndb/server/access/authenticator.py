@@ -15,13 +15,14 @@ from txndb.server.access.throttle import LoginThrottle
 from txndb.server.logs import RateLimitedLog, quoted
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.session.logins import Login
+from txndb.sqlstate import SqlState
 
 
 class WrongPassword(SqlError):
     """Password authentication failed. `reason` is logged but never sent to the client."""
 
     def __init__(self, user: str, reason: str) -> None:
-        super().__init__("28P01", f'password authentication failed for user "{user}"')
+        super().__init__(SqlState.INVALID_PASSWORD, f'password authentication failed for user "{user}"')
         self.reason = reason
 
 
@@ -60,9 +61,14 @@ class Authenticator:
         method = "cert-or-scram" if rule.method == "trust" and not may_trust else rule.method
         named = client.certified == client.user
         if (rule.clientcert or method == "cert") and client.certified is None:
-            raise sql_error("28000", "connection requires a valid client certificate")
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "connection requires a valid client certificate"
+            )
         if (rule.clientcert == "verify-full" or method == "cert") and not named:
-            raise sql_error("28000", f'certificate authentication failed for user "{client.user}"')
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                f'certificate authentication failed for user "{client.user}"',
+            )
         if method in ("cert", "cert-or-scram") and named:
             return "cert"
         return "trust" if method == "trust" else "password"
@@ -75,7 +81,7 @@ class Authenticator:
         if rule is not None and rule.method != "reject":
             return rule
         raise sql_error(
-            "28000",
+            SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
             f"{'pg_hba.conf rejects connection' if rule else 'no pg_hba.conf entry'} for "
             f'host "{client.host}", user "{client.user}", database "{client.database}", '
             f"{'SSL' if client.encrypted else 'no'} encryption",

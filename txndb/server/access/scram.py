@@ -14,6 +14,7 @@ from typing import Final
 
 from txndb.errors import ProtocolError, sql_error
 from txndb.sql.catalog.acl.verifiers import Verifier
+from txndb.sqlstate import SqlState
 
 _PLAIN: Final = b"SCRAM-SHA-256"
 _BOUND: Final = b"SCRAM-SHA-256-PLUS"
@@ -47,7 +48,9 @@ class Exchange:
         if (
             first[1] == b"y,," and self._end_point
         ):  # The client supports channel binding, so the offer was tampered with.
-            raise sql_error("28000", "SCRAM channel binding negotiation error")
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "SCRAM channel binding negotiation error"
+            )
         self._binding = b64encode(first[1] + (self._end_point if bound else b""))
         self._nonce = first[3] + b64encode(secrets.token_bytes(18))
         challenge = b"r=%b,s=%b,i=%d" % (
@@ -64,7 +67,9 @@ class Exchange:
         if not final or final[3] != self._nonce:
             raise ProtocolError("malformed SCRAM message")
         if final[2] != self._binding:
-            raise sql_error("28000", "SCRAM channel binding check failed")
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "SCRAM channel binding check failed"
+            )
         auth_message, stored = self._auth_message + final[1], self._verifier.stored_key
         key = bytes(
             a ^ b

@@ -11,6 +11,7 @@ import asyncio
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 PAUSE_FIRST_S: Final = 0.125
 WAIT_MAX_S: Final = 20.0
@@ -57,7 +58,10 @@ class LoginThrottle:
         key, deadline_s = (host, user[:64]), now() + WAIT_MAX_S
         while (until_s := max(self._roles.free_at_s(key), self._hosts.free_at_s(host))) > now():
             if until_s > deadline_s:
-                raise sql_error("28000", f'too many failed logins from host "{host}": try again later')
+                raise sql_error(
+                    SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                    f'too many failed logins from host "{host}": try again later',
+                )
             await asyncio.sleep(until_s - now() + 0.001)  # the loop's clock counts milliseconds
         if correct:
             self._roles.forget(key)

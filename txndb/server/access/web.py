@@ -20,6 +20,7 @@ from txndb.errors import TxndbError, sql_error
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import Client
 from txndb.server.logs import RateLimitedLog
+from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import Tunnel
 
 MONITORING: Final = "monitoring"
@@ -71,7 +72,9 @@ class WebLogin:
             self._authenticator.log_refusal("http", client, error)
             if error.code.startswith("28"):
                 return _unauthorized(error.message)
-            return PlainTextResponse(f"{error.message}\n", 403 if error.code == "42501" else 503)
+            return PlainTextResponse(
+                f"{error.message}\n", 403 if error.code == SqlState.INSUFFICIENT_PRIVILEGE else 503
+            )
         return None
 
     def _is_token(self, given: str) -> bool:
@@ -81,13 +84,17 @@ class WebLogin:
     async def _log_in(self, client: Client, password: str) -> None:
         authenticator = self._authenticator
         if not client.user:
-            raise sql_error("28000", "the token is wrong, or not for this page")
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "the token is wrong, or not for this page"
+            )
         try:
             async with asyncio.timeout(LOOKUP_S):
                 method = await authenticator.method_for(client, may_trust=False)
                 login = await authenticator.find(client.user)
         except TimeoutError:
-            raise sql_error("57P03", "roles cannot be read now; monitoring still gets /status") from None
+            raise sql_error(
+                SqlState.CANNOT_CONNECT_NOW, "roles cannot be read now; monitoring still gets /status"
+            ) from None
         if method == "password":
             verifier = authenticator.verifier_of(client.user, login)
             proved = verifier.iterations <= ITERATIONS_MAX and await asyncio.to_thread(
@@ -95,8 +102,13 @@ class WebLogin:
             )
             await authenticator.check_password(client, login, proved=proved)
         if login is None or not login.may_log_in:
-            raise sql_error("28000", f'role "{client.user}" is not permitted to log in')
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                f'role "{client.user}" is not permitted to log in',
+            )
         if not (login.superuser or "pg_monitor" in login.member_of):
-            raise sql_error("42501", "these pages are for superusers and members of pg_monitor")
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE, "these pages are for superusers and members of pg_monitor"
+            )
         if self._log_limiter.is_due(client):  # A browser authenticates again with each request.
             authenticator.log_login("http", client, method)

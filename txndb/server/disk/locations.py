@@ -17,6 +17,7 @@ from txndb.limits import NodeLimits
 from txndb.platform import sync_directory, sync_file
 from txndb.server.disk.s3 import S3Location
 from txndb.sql.backup.archive import Location
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 
@@ -54,9 +55,13 @@ class DirectoryLocation:
         try:
             return await self.run_blocking(work)
         except OSError as error:
-            codes = {errno.ENOENT: "58P01", errno.ENOSPC: "53100", errno.EDQUOT: "53100"}
+            codes = {
+                errno.ENOENT: SqlState.UNDEFINED_FILE,
+                errno.ENOSPC: SqlState.DISK_FULL,
+                errno.EDQUOT: SqlState.DISK_FULL,
+            }
             message = f"could not {verb} {self.address}/{name}: {error.strerror}"
-            raise sql_error(codes.get(error.errno or 0, "58030"), message) from None
+            raise sql_error(codes.get(error.errno or 0, SqlState.IO_ERROR), message) from None
 
 
 def _write(path: Path, data: bytes) -> None:
@@ -83,6 +88,7 @@ def open_location(address: str, limits: NodeLimits = NodeLimits()) -> Location:
     path = Path(os.path.normpath(unquote(address[7:]) if address.startswith("file://") else address))
     if not path.is_absolute() or "\0" in str(path):
         raise sql_error(
-            "22023", "the location of a backup is an absolute path on the node, or s3://bucket/prefix"
+            SqlState.INVALID_PARAMETER_VALUE,
+            "the location of a backup is an absolute path on the node, or s3://bucket/prefix",
         )
     return DirectoryLocation(path)

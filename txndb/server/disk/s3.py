@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 from txndb.errors import SqlError, sql_error
 from txndb.limits import NodeLimits
 from txndb.sql.backup.archive import LocationUnreachableError
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 FIRST_PAUSE_S: Final = 0.1
@@ -51,7 +52,11 @@ def _endpoint() -> str:
             is_valid = False
         if not is_valid or not re.fullmatch(r"[\w.:/\[\]~%-]+", value, re.ASCII):
             hint = "Give it the form https://host[:port] or http://host[:port], and restart the node."
-            raise sql_error("22023", f"{name} in the node's environment is not a valid URL", hint=hint)
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE,
+                f"{name} in the node's environment is not a valid URL",
+                hint=hint,
+            )
         return value
     return ""
 
@@ -59,10 +64,15 @@ def _endpoint() -> str:
 def _check_environment() -> None:
     if not all(map(os.environ.get, _CREDENTIALS)):
         hint = "Start it with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in its environment."
-        raise sql_error("28000", "this node has no credentials for S3", hint=hint)
+        raise sql_error(
+            SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "this node has no credentials for S3", hint=hint
+        )
     for name, pattern in _PATTERNS.items():
         if name in os.environ and not re.fullmatch(pattern, os.environ[name], re.ASCII):
-            raise sql_error("22023", f"{name} in the node's environment is empty or has an invalid character")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE,
+                f"{name} in the node's environment is empty or has an invalid character",
+            )
 
 
 def _diagnose(error: Exception) -> tuple[str, bool, bool]:
@@ -93,12 +103,18 @@ class S3Location:
     def __init__(self, address: str, limits: NodeLimits) -> None:
         if (found := _ADDRESS.fullmatch(address)) is None:
             hint = "Credentials, region and endpoint come from the AWS_… variables in the node's environment."
-            raise sql_error("22023", "a location in S3 is s3://bucket/prefix, without options", hint=hint)
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE,
+                "a location in S3 is s3://bucket/prefix, without options",
+                hint=hint,
+            )
         try:
             from obstore.exceptions import BaseError
             from obstore.store import S3Store
         except ImportError:
-            raise sql_error("0A000", "this node cannot use S3", hint="pip install 'txndb[s3]'") from None
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, "this node cannot use S3", hint="pip install 'txndb[s3]'"
+            ) from None
         _check_environment()
         endpoint = _endpoint()
         self.address = address.rstrip("/")
@@ -117,7 +133,9 @@ class S3Location:
                 retry_config={"max_retries": 0},
             )
         except (BaseError, ValueError) as error:
-            raise sql_error("22023", f"invalid location in S3: {str(error).splitlines()[0]}") from None
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f"invalid location in S3: {str(error).splitlines()[0]}"
+            ) from None
 
     async def names(self, directory: str = "") -> list[str]:
         found = await self._request(
@@ -139,7 +157,7 @@ class S3Location:
         try:
             await self._request("delete", name, lambda: self._store.delete_async(name))
         except SqlError as error:
-            if error.code != "58P01":
+            if error.code != SqlState.UNDEFINED_FILE:
                 raise
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
@@ -157,7 +175,7 @@ class S3Location:
             except FileNotFoundError as error:
                 reason = "NoSuchBucket" if "NoSuchBucket" in str(error) else os.strerror(errno.ENOENT)
                 self._has_answered = True
-                raise sql_error("58P01", f"{failure}: {reason}") from None
+                raise sql_error(SqlState.UNDEFINED_FILE, f"{failure}: {reason}") from None
             except self._errors as error:
                 reason, is_answer, is_transient = _diagnose(error)
                 self._has_answered |= is_answer
@@ -166,18 +184,22 @@ class S3Location:
                 if type(error).__name__ != "RustPanic":  # the library has no importable class for it
                     raise
                 hint = "Check the AWS_… variables in the node's environment."
-                raise sql_error("22023", f"{failure}: no valid request could be made", hint=hint) from None
+                raise sql_error(
+                    SqlState.INVALID_PARAMETER_VALUE, f"{failure}: no valid request could be made", hint=hint
+                ) from None
             else:
                 self._has_answered = True
                 return result
             if not is_transient:
-                raise sql_error("58030", f"{failure}: {reason}")
+                raise sql_error(SqlState.IO_ERROR, f"{failure}: {reason}")
             spent_s = loop.time() - began_s
             detail = f"The request was sent {attempts} times in {spent_s:.0f} s."
             if not (self._has_answered or is_slow) and spent_s >= FIRST_CONTACT_S:
                 hint = "Check AWS_ENDPOINT_URL and AWS_REGION in the node's environment."
-                raise LocationUnreachableError("58030", f"{failure}: {reason}", detail=detail, hint=hint)
+                raise LocationUnreachableError(
+                    SqlState.IO_ERROR, f"{failure}: {reason}", detail=detail, hint=hint
+                )
             if spent_s >= self._limits.s3_retry_us / 1e6:
-                raise sql_error("58030", f"{failure}: {reason}", detail=detail)
+                raise sql_error(SqlState.IO_ERROR, f"{failure}: {reason}", detail=detail)
             await asyncio.sleep(pause_s * random.uniform(0.5, 1))
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)

@@ -58,6 +58,7 @@ from txndb.server.pg.stream import GoneError, PgStream
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.session.api import Notice
+from txndb.sqlstate import SqlState
 
 OUT_BYTES_FLUSH: Final = 64 * 1024
 COPY_CHUNK_BYTES: Final = 64 * 1024
@@ -171,7 +172,7 @@ class PgConnection:
         if error is None and left_s > 0:
             self._watch_startup(left_s)
             return
-        error = error or sql_error("57014", "canceling authentication due to timeout")
+        error = error or sql_error(SqlState.QUERY_CANCELED, "canceling authentication due to timeout")
         self.stream.hang_up(error_response(error, "FATAL"))
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
@@ -261,9 +262,9 @@ class PgConnection:
         if isinstance(error, RecursionError):
             return LimitError("statement is nested too deeply")
         if isinstance(error, MemoryError):
-            return sql_error("53200", "out of memory")
+            return sql_error(SqlState.OUT_OF_MEMORY, "out of memory")
         sent = error if isinstance(error, TxndbError) else InternalError(_INTERNAL_ERROR)
-        if sent.code == "XX000":
+        if sent.code == SqlState.INTERNAL_ERROR:
             log.error(
                 "connection %d: a statement failed: %s", self.process_id, sent.detail or error, exc_info=error
             )
@@ -299,7 +300,10 @@ class PgConnection:
     async def _admit(self, message: frontend.Startup, handshake: Handshake) -> None:
         user = message.parameters.get("user", "")
         if not user:
-            raise sql_error("28000", "no PostgreSQL user name specified in startup packet")
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                "no PostgreSQL user name specified in startup packet",
+            )
         database, options, unknown = session_options(message.parameters)
         if message.minor > 0 or unknown:
             self._out.append(backend.negotiate_protocol_version(0, unknown))
@@ -311,7 +315,7 @@ class PgConnection:
     ) -> None:
         server = self._server
         if server.draining:
-            raise sql_error("57P03", "the database system is shutting down")
+            raise sql_error(SqlState.CANNOT_CONNECT_NOW, "the database system is shutting down")
         place = server.register(self)
         if place is None:
             raise too_many_clients()
@@ -464,7 +468,8 @@ class PgConnection:
         if statement is None:
             named = f'prepared statement "{message.statement}" does not exist'
             raise sql_error(
-                "26000", named if message.statement else "unnamed prepared statement does not exist"
+                SqlState.INVALID_SQL_STATEMENT_NAME,
+                named if message.statement else "unnamed prepared statement does not exist",
             )
         session.bind(message.portal, message.statement, statement.parameters(message, session))
         self._portals[message.portal] = (statement, message.result_formats)
@@ -480,7 +485,7 @@ class PgConnection:
                 f"CURSOR {name}", cursor.columns, (int(cursor.binary),), self._session
             )
         if found is None:
-            raise sql_error("34000", f'portal "{name}" does not exist')
+            raise sql_error(SqlState.INVALID_CURSOR_NAME, f'portal "{name}" does not exist')
         return found[0].shape(found[1], self._session)
 
     def _on_describe(self, message: frontend.Describe) -> None:
@@ -492,7 +497,7 @@ class PgConnection:
         statement = self._statements.get(message.name)
         if statement is None or not self._session.is_prepared(message.name):
             text = f'prepared statement "{message.name}" does not exist'
-            raise sql_error("26000", text)
+            raise sql_error(SqlState.INVALID_SQL_STATEMENT_NAME, text)
         self._out.append(backend.parameter_description(statement.prepared.param_oids))
         shape = statement.shape((), self._session)
         self._out.append(backend.NO_DATA if shape is None else shape.description)
@@ -515,7 +520,7 @@ class PgConnection:
             return
         if not result.tag.startswith("SELECT"):  # it ran: 0A000 would invite the client to run it again
             raise InternalError("the columns of the result changed while the statement ran")
-        raise sql_error("0A000", PLAN_CHANGED)
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, PLAN_CHANGED)
 
     def _on_close(self, message: frontend.Close) -> None:
         assert self._session is not None
@@ -575,7 +580,7 @@ class PgConnection:
             self._out.append(backend.notification_response(process_id, channel, payload))
         if inbox.lost:
             text = f"{inbox.lost} notifications were lost: the connection left too many unread"
-            self._out.append(notice_response(Notice("WARNING", "01000", text)))
+            self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text)))
             inbox.lost = 0
 
     def _send_notices(self) -> None:
@@ -733,7 +738,7 @@ class PgConnection:
                 return tag
             elif kind is frontend.CopyFail:
                 await self._abort_copy(copy, message.reason)
-                raise sql_error("57014", f"COPY from stdin failed: {message.reason}")
+                raise sql_error(SqlState.QUERY_CANCELED, f"COPY from stdin failed: {message.reason}")
             elif kind is frontend.Terminate:
                 await self._abort_copy(copy, "connection closed")
                 raise GoneError
@@ -789,7 +794,9 @@ class PgConnection:
         raise ProtocolError(f"unexpected message: {type(message).__name__}")
 
     async def _on_function_call(self, message: object) -> None:
-        await self._fail_without_sync(sql_error("0A000", "fast-path function calls are not supported"))
+        await self._fail_without_sync(
+            sql_error(SqlState.FEATURE_NOT_SUPPORTED, "fast-path function calls are not supported")
+        )
 
 
 Handler = Callable[[PgConnection, Any], Awaitable[None] | None]

@@ -11,6 +11,7 @@ from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.pgwire import backend
 from txndb.server.pg.contract import WireNotice
 from txndb.silence import keep_probing
+from txndb.sqlstate import SqlState
 
 DEFAULT_DATABASE: Final = "defaultdb"
 
@@ -47,7 +48,7 @@ def tune_socket(sock: socket.socket | None) -> None:
 
 
 def too_many_clients() -> TxndbError:
-    return sql_error("53300", "sorry, too many clients already")
+    return sql_error(SqlState.TOO_MANY_CONNECTIONS, "sorry, too many clients already")
 
 
 def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], list[str]]:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 _CALL_S: Final = 0.01
@@ -29,7 +30,9 @@ class Bucket:
     async def read(self, name: str) -> bytes:
         data = await self.run_blocking(lambda: self.files.get(name))
         if data is None:
-            raise sql_error("58P01", f"could not read {self.address}/{name}: No such file or directory")
+            raise sql_error(
+                SqlState.UNDEFINED_FILE, f"could not read {self.address}/{name}: No such file or directory"
+            )
         self.last_event = "read"
         return data
 

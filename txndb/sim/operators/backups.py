@@ -13,6 +13,7 @@ from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import SimHost
 from txndb.sim.trace import Trace
+from txndb.sqlstate import SqlState
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
 _TIMEOUT_US: Final = 30_000_000
@@ -62,7 +63,9 @@ class BackupActor:
             if self._taken is not None:
                 await self._compare(Random(0), "copy_at_rest", *self._taken)
         except SqlError as error:
-            if error.code != "22023":  # a gateway's clock was ahead: the chain begins after that moment
+            if (
+                error.code != SqlState.INVALID_PARAMETER_VALUE
+            ):  # a gateway's clock was ahead: the chain begins after that moment
                 raise
 
     async def _compare(

@@ -20,6 +20,7 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.trace import Trace
+from txndb.sqlstate import SqlState
 
 _DATABASE: Final = "jobs"
 _ROWS: Final = 24
@@ -31,7 +32,7 @@ _LOOKS_MAX: Final = 5000
 _KEY: Final = f"encryption_key = '{'5a' * 32}'"
 _UPDATE: Final = "UPDATE live SET v = v + 1"
 _FAULTS: Final = ("kill", "kill", *["pause"] * 5, "pause_and_cancel", "hang_up")
-_EXCUSED: Final = ("53100", "55P03")
+_EXCUSED: Final = (SqlState.DISK_FULL, SqlState.LOCK_NOT_AVAILABLE)
 """A job may fail for a full disk, or for the lock timeout of its statement."""
 
 
@@ -84,7 +85,9 @@ class JobActor:
             try:
                 await self._run(rng, full.replace("INTO", "INTO LATEST IN"))
             except TxndbError as error:
-                if error.code != "72000":  # between regions, a backup may take longer than versions are held
+                if (
+                    error.code != SqlState.SNAPSHOT_TOO_OLD
+                ):  # between regions, a backup may take longer than versions are held
                     raise
                 await self._run(rng, full)
 
@@ -187,7 +190,7 @@ class JobActor:
             self._trace.counts[f"job_{job.kind}_{status}"] += 1
             self._trace.counts[f"job_{job.kind}_adopted"] += runs > 1
             is_excused = code in _EXCUSED or (status == "canceled" and job.may_be_canceled)
-            is_excused |= code == "72000" and not job.is_protected
+            is_excused |= code == SqlState.SNAPSHOT_TOO_OLD and not job.is_protected
             if job.told not in ("", status) or not (status in ("succeeded", "absent") or is_excused):
                 self._problem(f"jobs: {job.kind} {job.name} is {status} ({code}), told {job.told!r}")
             elif wrong := await self._compare(job, succeeded=status == "succeeded"):

@@ -30,6 +30,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.ids import Timestamp, physical_us
 from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring
 from txndb.sql.catalog.activity import CopyProgress
+from txndb.sqlstate import SqlState
 from txndb.storage.history import Version
 
 T = TypeVar("T")
@@ -148,7 +149,7 @@ class LocationUnreachableError(SqlError):
 
 
 def _damaged(name: str) -> BadFileError:
-    return BadFileError("58030", f'backup file "{name}" is damaged: its checksum does not match')
+    return BadFileError(SqlState.IO_ERROR, f'backup file "{name}" is damaged: its checksum does not match')
 
 
 def _unpack(name: str, data: bytes, checksum: str, key: BackupKey | None) -> list[tuple[Index, bytes]]:
@@ -184,7 +185,7 @@ class Archive:
     async def require_names(self) -> list[str]:
         names = await self.names()
         if not names:
-            raise sql_error("58P01", f"there is no backup in {self.location.address}")
+            raise sql_error(SqlState.UNDEFINED_FILE, f"there is no backup in {self.location.address}")
         return names
 
     async def key_for(self, name: str, derivation: Derivation | None) -> BackupKey | None:
@@ -220,7 +221,7 @@ class Archive:
         try:
             return await self.location.read(name)
         except SqlError as error:
-            if error.code != "58P01":
+            if error.code != SqlState.UNDEFINED_FILE:
                 raise
             raise BadFileError(error.code, error.message) from None
 
@@ -229,7 +230,9 @@ class Archive:
         if checksum != _checksum(text).encode():
             raise _damaged(name + MANIFEST)
         if msgspec.json.decode(text)["format"] > FORMAT:
-            raise sql_error("0A000", f'backup "{name}" was written by a later release of txndb')
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, f'backup "{name}" was written by a later release of txndb'
+            )
         envelope = msgspec.json.decode(text, type=Envelope)
         if (key := await self.key_for(name, envelope.encryption)) is not None:
             text = key.decrypt(name + MANIFEST, envelope.ciphertext)

@@ -35,6 +35,7 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key
+from txndb.sqlstate import SqlState
 from txndb.storage.history import Period
 from txndb.txn.api import KV
 
@@ -128,7 +129,10 @@ class BackupCopy:
         present = {f"{backup.name}/{name}" for name in await self._archive.location.names(backup.name)}
         for name in backup.file_names:
             if name not in present:
-                raise sql_error("58P01", f'backup file "{name}" was deleted before the backup was complete')
+                raise sql_error(
+                    SqlState.UNDEFINED_FILE,
+                    f'backup file "{name}" was deleted before the backup was complete',
+                )
         return saved[-1].position
 
     async def _copy_part(self, first: Position, end: bytes, *, whole: bool) -> None:

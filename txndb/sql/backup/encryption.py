@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import SqlError, sql_error
+from txndb.sqlstate import SqlState
 
 PASSPHRASE_OPTION: Final = "encryption_passphrase"
 KEY_OPTION: Final = "encryption_key"
@@ -62,7 +63,9 @@ class BackupKey(msgspec.Struct, frozen=True):
             return AESGCM(self.key).decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], name.encode())
         except (InvalidTag, ValueError):
             message = f'could not decrypt "{name}": the {_SECRET_NAMES[self.derivation.function]} is wrong'
-            raise sql_error("28P01", message, detail="If it is right, the file has been altered.") from None
+            raise sql_error(
+                SqlState.INVALID_PASSWORD, message, detail="If it is right, the file has been altered."
+            ) from None
 
 
 def _derive(derivation: Derivation, secret: bytes) -> BackupKey:
@@ -90,7 +93,9 @@ class Keyring:
         made, passphrase, key = cls(), options.get(PASSPHRASE_OPTION), options.get(KEY_OPTION)
         if key and not re.fullmatch(r"[0-9a-fA-F]{64}", key):
             hint = "`openssl rand -hex 32` makes one."
-            raise sql_error("22023", f"{KEY_OPTION} must be 64 hexadecimal digits", hint=hint)
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f"{KEY_OPTION} must be 64 hexadecimal digits", hint=hint
+            )
         if key:
             made.function, made._secret = _HKDF, bytes.fromhex(key)
         elif passphrase:
@@ -108,13 +113,21 @@ class Keyring:
         if derivation is None:
             if self.function:
                 hint = "Leave the passphrase or key out, and give encrypted backups a location of their own."
-                raise sql_error("55000", f'backup "{name}" is not encrypted', hint=hint)
+                raise sql_error(
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'backup "{name}" is not encrypted', hint=hint
+                )
             return None
         if derivation.function != self.function:
             secret = _SECRET_NAMES.get(derivation.function, "secret of an unknown kind")
-            raise sql_error("28000", f'backup "{name}" is encrypted, and needs its {secret}', hint=_HINT)
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                f'backup "{name}" is encrypted, and needs its {secret}',
+                hint=_HINT,
+            )
         if derivation not in self._keys:
             if self._secret is None:
-                raise OtherClusterKeyError("28P01", f'backup "{name}" was encrypted by another cluster')
+                raise OtherClusterKeyError(
+                    SqlState.INVALID_PASSWORD, f'backup "{name}" was encrypted by another cluster'
+                )
             self._keys[derivation] = await run_blocking(partial(_derive, derivation, self._secret))
         return self._keys[derivation]

@@ -30,6 +30,7 @@ from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.legacy import resolve_catalog, store_changes
 from txndb.sql.executor.stored_keys import StoredKeys
+from txndb.sqlstate import SqlState
 from txndb.storage.history import Version
 
 PAGES_SENT: Final = 4
@@ -124,7 +125,7 @@ class Restore:
         for backup in reversed(self._chain):
             if not wanted <= {*backup.whole, *backup.continued}:
                 raise sql_error(
-                    "58030", f'backup "{backup.name}" lacks rows of a table that is to be restored'
+                    SqlState.IO_ERROR, f'backup "{backup.name}" lacks rows of a table that is to be restored'
                 )
             layers.append((backup, wanted))
             wanted = wanted - set(backup.whole)
@@ -141,7 +142,7 @@ class Restore:
         layers, progress = self._layers(moved), self._archive.progress
         before = layers[first.backup][0].files[first.file - 1 : first.file]
         if first.file and [file.sha256 for file in before] != [first.sha256]:
-            raise sql_error("58030", "the backup was replaced while it was being restored")
+            raise sql_error(SqlState.IO_ERROR, "the backup was replaced while it was being restored")
         progress.bytes_done = progress.parts_done = 0
         progress.parts_total = len(layers)
         progress.bytes_total = sum(

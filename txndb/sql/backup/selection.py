@@ -31,6 +31,7 @@ from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.partitioning.attach import without_parent
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
+from txndb.sqlstate import SqlState
 
 
 class Selection:
@@ -72,7 +73,11 @@ class Selection:
             contents = self._here.contents(own.id)
             if not all(isinstance(one, ExtensionDesc) for one in contents):
                 hint = "Drop it first, or restore one database WITH new_db_name = '…'."
-                raise sql_error("42P04", f'database "{name}" already exists, and is not empty', hint=hint)
+                raise sql_error(
+                    SqlState.DUPLICATE_DATABASE,
+                    f'database "{name}" already exists, and is not empty',
+                    hint=hint,
+                )
             self.standing[database.id] = own.id
             for one in contents:
                 if (restored := self._source.extension(database.id, one.name)) is not None:
@@ -85,7 +90,9 @@ class Selection:
         if self._source.default_collation(tables[0].database_id) != into.collation:
             message = f'database "{into.name}" has another default collation than that of the backup'
             raise sql_error(
-                "42P21", message, hint="Restore into a database with the same locale, or use pg_dump."
+                SqlState.COLLATION_MISMATCH,
+                message,
+                hint="Restore into a database with the same locale, or use pg_dump.",
             )
         self.standing[tables[0].database_id] = into.id
         chosen = {table.id for table in tables}
@@ -95,7 +102,7 @@ class Selection:
             for key in table.foreign_keys:
                 if key.table_id not in chosen and not skip_foreign_keys:
                     raise sql_error(
-                        "2BP01",
+                        SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
                         f'foreign key "{key.name}" of table "{table.name}" refers to a table that is not restored',
                         hint="Restore both, or leave the key out: WITH skip_missing_foreign_keys.",
                     )
@@ -122,7 +129,9 @@ class Selection:
                 continue
             if isinstance(needed, TableDesc | ViewDesc):
                 message = f'"{one.name}" depends on "{needed.name}", which is not restored'
-                raise sql_error("2BP01", message, hint="Restore both, or the database.")
+                raise sql_error(
+                    SqlState.DEPENDENT_OBJECTS_STILL_EXIST, message, hint="Restore both, or the database."
+                )
             free = (
                 replace(needed, owner_table_id=0, owner_position=-1)
                 if isinstance(needed, SequenceDesc)
@@ -146,7 +155,9 @@ class Selection:
         if isinstance(one, CollationDesc):
             found_collation = self._here.collation(database_id, one.name, one.schema_id)
             if found_collation and found_collation.collation.ordering != one.collation.ordering:
-                raise sql_error("42710", f'collation "{one.name}" already exists with another locale')
+                raise sql_error(
+                    SqlState.DUPLICATE_OBJECT, f'collation "{one.name}" already exists with another locale'
+                )
             return found_collation
         if isinstance(one, FunctionDesc):
             wanted = [a.type_oid for a in one.inputs]
@@ -159,7 +170,9 @@ class Selection:
         if own is not None and not _holds_values_of(own, one):
             hint = "Restore into another database: WITH into_db = '…'."
             raise sql_error(
-                "42710", f'type "{one.name}" exists, and differs from that in the backup', hint=hint
+                SqlState.DUPLICATE_OBJECT,
+                f'type "{one.name}" exists, and differs from that in the backup',
+                hint=hint,
             )
         return own
 
@@ -174,7 +187,7 @@ class Selection:
                 database_id, name, schema_id
             ):
                 hint = "Drop it first, or restore into another database: WITH into_db = '…'."
-                raise sql_error("42P07", f'relation "{name}" already exists', hint=hint)
+                raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists', hint=hint)
 
 
 def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:

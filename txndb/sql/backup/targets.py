@@ -11,6 +11,7 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, decode_descri
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key, load_catalog
+from txndb.sqlstate import SqlState
 from txndb.storage.history import Period
 from txndb.txn.api import KV
 
@@ -58,7 +59,7 @@ class TargetNames(msgspec.Struct, frozen=True):
                 databases.add(table.database_id)
                 tables.update(one.id for one in hierarchy_of(catalog, table))
             elif base is None:
-                code = "3D000" if self.kind == "DATABASE" else "42P01"
+                code = SqlState.INVALID_CATALOG_NAME if self.kind == "DATABASE" else SqlState.UNDEFINED_TABLE
                 raise sql_error(code, f'{self.kind.lower()} "{name}" does not exist', position=name.position)
         return BackupTarget(self.text, tuple(sorted(databases)), tuple(sorted(tables)))
 

@@ -33,6 +33,7 @@ from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
+from txndb.sqlstate import SqlState
 
 
 class RoutineCall(msgspec.Struct, frozen=True):
@@ -107,16 +108,22 @@ def bind_routine(
         hint = (
             f"No {kind} matches the given name and argument types. You might need to add explicit type casts."
         )
-        raise sql_error("42883", f"{kind} {spelled} does not exist", hint=hint, position=node.pos)
+        raise sql_error(
+            SqlState.UNDEFINED_FUNCTION, f"{kind} {spelled} does not exist", hint=hint, position=node.pos
+        )
     function = found.function if found is not None else None
     if procedure != (function is not None and function.procedure):
-        raise sql_error("42809", f"{spelled} is {'not ' * procedure}a procedure", position=node.pos)
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f"{spelled} is {'not ' * procedure}a procedure", position=node.pos
+        )
     if found is None or function is None:
         del binder.applies[subqueries:]
         return None
     of_groups = node.star or node.distinct or node.filter or node.order_by or node.over
     if node.within or (of_groups and function.aggregate is None):
-        raise sql_error("42809", f"{function.name} is not an aggregate function", position=node.pos)
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f"{function.name} is not an aggregate function", position=node.pos
+        )
     st.relations[function.id] = None
     if resolver := st.resolving(node):
         casts = [
@@ -209,7 +216,7 @@ def _populate(binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | Non
     if not can_coerce(text.type.oid, _POPULATING[name]):
         raise missing(name, [base.type, text.type])
     if base.type.kind != "record":
-        raise sql_error("42804", f"first argument of {name} must be a row type")
+        raise sql_error(SqlState.DATATYPE_MISMATCH, f"first argument of {name} must be a row type")
     result = _defined(base.type, defined)
     if result == RECORD:
         raise FeatureNotSupportedError(f"could not determine row type for result of {name}")
@@ -239,7 +246,9 @@ def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, resul
 
     def mismatch(detail: str) -> SqlError:
         return sql_error(
-            "42P13", f"return type mismatch in function declared to return {result}", detail=detail
+            SqlState.INVALID_FUNCTION_DEFINITION,
+            f"return type mismatch in function declared to return {result}",
+            detail=detail,
         )
 
     def fits(given: SqlType, wanted: SqlType) -> bool:

@@ -44,6 +44,7 @@ from txndb.sql.types.core import (
     type_by_oid,
 )
 from txndb.sql.types.datetime import interval
+from txndb.sqlstate import SqlState
 
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
@@ -95,7 +96,9 @@ def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, pos
     wanted = fields_of(st.catalog, target)
 
     def refused(detail: str) -> SqlError:
-        return sql_error("42846", f"cannot cast type record to {target}", detail=detail, position=position)
+        return sql_error(
+            SqlState.CANNOT_COERCE, f"cannot cast type record to {target}", detail=detail, position=position
+        )
 
     def field(value: Expr, type_: SqlType) -> Expr:
         if isinstance(value, Const | Param) and value.type.oid == TEXT.oid:
@@ -126,7 +129,7 @@ def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> E
             error.position = position  # type: ignore[attr-defined]
         return error
     return sql_error(
-        "42804",
+        SqlState.DATATYPE_MISMATCH,
         f"expression is of type {type_display(source)} but {type_display(target)} is needed",
         hint="You will need to rewrite or cast the expression.",
         position=position,
@@ -256,7 +259,9 @@ def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
 def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
     modifiers = [m.value for m in name.modifiers if isinstance(m, ast.Literal) and isinstance(m.value, int)]
     if len(modifiers) != len(name.modifiers):
-        raise sql_error("42601", "type modifiers must be simple constants or identifiers", position=name.pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "type modifiers must be simple constants or identifiers", position=name.pos
+        )
     if name.fields:
         typmod = interval.fields_typmod(name.fields, min(modifiers[0], 6) if modifiers else 0xFFFF)
         return (array_of(INTERVAL) if name.array_dims else INTERVAL).with_typmod(typmod)
@@ -264,14 +269,18 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
     if stored is not None:
         if modifiers:
             message = f'type modifier is not allowed for type "{name.name}"'
-            raise sql_error("42601", message, position=name.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, message, position=name.pos)
         return array_of(stored.base).with_typmod(stored.typmod) if name.array_dims else stored
     if len(name.parts) > 1 and names_member_type(st.naming, name.parts):
         name = msgspec.structs.replace(name, parts=name.parts[-1:])
     if len(name.parts) > 1 and st.catalog.schema(name.parts[0], st.info.database_id) is not None:
-        raise sql_error("42704", f'type "{".".join(name.parts)}" does not exist', position=name.pos)
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'type "{".".join(name.parts)}" does not exist', position=name.pos
+        )
     if len(name.parts) > 1 and name.parts[0] != "pg_catalog":
-        raise sql_error("3F000", f'schema "{name.parts[0]}" does not exist', position=name.pos)
+        raise sql_error(
+            SqlState.INVALID_SCHEMA_NAME, f'schema "{name.parts[0]}" does not exist', position=name.pos
+        )
     try:
         # ("bpchar" is the parser's name for CHAR, which has a length; "char" in quotes is the one-byte type)
         found = lookup_type(name.name, modifiers, quoted=True)

@@ -43,6 +43,7 @@ from txndb.sql.types.collations import (
     derived,
 )
 from txndb.sql.types.core import NAME, UNKNOWN, SqlType
+from txndb.sqlstate import SqlState
 
 _COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
 _SEARCHES: Final = frozenset(
@@ -70,7 +71,11 @@ def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collat
         if (found := built_in(name.name)) is not None:
             return found
     if (own := user_collation(st, name)) is None:
-        raise sql_error("42704", f'collation "{name}" for encoding "UTF8" does not exist', position=position)
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT,
+            f'collation "{name}" for encoding "UTF8" does not exist',
+            position=position,
+        )
     if resolver := st.resolving(name):
         resolver.relations[name.pos] = node("relation", own.id, False)
     return own.collation
@@ -83,7 +88,7 @@ def bind_collate(st: BindContext, value: Expr, clause: ast.Collate) -> Expr:
         return replace(value, type=value.type.with_collation(collation))
     if not value.type.is_collatable:
         message = f"collations are not supported by type {type_display(value.type)}"
-        raise sql_error("42804", message, position=clause.pos)
+        raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=clause.pos)
     return retype(value, value.type.with_collation(collation))
 
 
@@ -163,7 +168,9 @@ def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -
     if found == INDETERMINATE:
         hint = "Use the COLLATE clause to set the collation explicitly."
         raise sql_error(
-            "42P22", "could not determine which collation to use for string comparison", hint=hint
+            SqlState.INDETERMINATE_COLLATION,
+            "could not determine which collation to use for string comparison",
+            hint=hint,
         )
     return [
         retype(arg, arg.type.with_collation(found))

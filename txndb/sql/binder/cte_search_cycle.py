@@ -27,6 +27,7 @@ from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, MakeArray
 from txndb.sql.plan.logical import Filter, Logical, Project
 from txndb.sql.types.core import BOOL, INT8, array_of, row_type
 from txndb.sql.types.ordering import group_key
+from txndb.sqlstate import SqlState
 
 
 class SearchCycleColumns:
@@ -51,12 +52,15 @@ class SearchCycleColumns:
         fail = partial(sql_error, position=position)
         for at, name in enumerate(by):
             if name not in self._own:
-                raise fail("42601", f'{what} column "{name}" not in WITH query column list')
+                raise fail(SqlState.SYNTAX_ERROR, f'{what} column "{name}" not in WITH query column list')
             if name in by[:at]:
-                raise fail("42701", f'{what} column "{name}" specified more than once')
+                raise fail(SqlState.DUPLICATE_COLUMN, f'{what} column "{name}" specified more than once')
         for name in added:
             if name in self._own or name in self.names:
-                raise fail("42601", f'{what} column name "{name}" already used in WITH query column list')
+                raise fail(
+                    SqlState.SYNTAX_ERROR,
+                    f'{what} column name "{name}" already used in WITH query column list',
+                )
             self.names.append(name)
 
     def with_added_columns(self, body: ast.QueryBody) -> ast.QueryBody:
@@ -65,7 +69,8 @@ class SearchCycleColumns:
             return msgspec.structs.replace(body, body=self.with_added_columns(body.body))
         if not isinstance(body, ast.Select):
             raise sql_error(
-                "42601", "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT"
+                SqlState.SYNTAX_ERROR,
+                "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT",
             )
         alias = self._alias_in(list(body.from_))
         more = [ast.Target(ast.ColumnRef((alias, name))) for name in self.names]

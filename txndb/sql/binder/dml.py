@@ -51,6 +51,7 @@ from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, co
 from txndb.sql.plan.logical import Join, Logical, Project, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
 from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 
@@ -91,9 +92,9 @@ def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -
             st, value, column.domain_id, lambda scope: ExprBinder(st, scope, no_rows, clause="CHECK")
         )
     except TxndbError as error:
-        if error.code == "42804":
+        if error.code == SqlState.DATATYPE_MISMATCH:
             raise sql_error(
-                "42804",
+                SqlState.DATATYPE_MISMATCH,
                 f'column "{column.name}" is of type {type_display(target)} '
                 f"but expression is of type {type_display(expr.type)}",
                 hint="You will need to rewrite or cast the expression.",
@@ -199,8 +200,12 @@ class DmlBinder:
             column = self.target.column(name, position)
             if column in found and not (node.parts and node.parts[at] and node.parts[found.index(column)]):
                 if name not in names[:at]:
-                    raise sql_error("42601", f'multiple assignments to same column "{column.name}"')
-                raise sql_error("42701", f'column "{name}" specified more than once', position=position)
+                    raise sql_error(
+                        SqlState.SYNTAX_ERROR, f'multiple assignments to same column "{column.name}"'
+                    )
+                raise sql_error(
+                    SqlState.DUPLICATE_COLUMN, f'column "{name}" specified more than once', position=position
+                )
             found.append(column)
         if resolver := self.st.resolving(node):
             resolver.insert_columns[node.pos] = names
@@ -236,7 +241,9 @@ class DmlBinder:
         rows: list[tuple[Expr, ...]] = []
         for row in body.rows:
             if len(row) != len(body.rows[0]):
-                raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
+                raise sql_error(
+                    SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length", position=row[0].pos
+                )
             stored = self.values_row(node, targets, row, exprs)
             if exprs.applies and len(body.rows) == 1:
                 return Project(cols, exprs.take_applies(ValuesRows((), ((),))), stored)
@@ -298,10 +305,14 @@ class DmlBinder:
         """Raise 42601 unless there are as many expressions (at `places`) as columns."""
         if node.columns and len(places) < len(targets):
             position = node.column_positions[len(places)]
-            raise sql_error("42601", "INSERT has more target columns than expressions", position=position)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "INSERT has more target columns than expressions", position=position
+            )
         if len(places) > len(targets):
             position = places[len(targets)]
-            raise sql_error("42601", "INSERT has more expressions than target columns", position=position)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "INSERT has more expressions than target columns", position=position
+            )
 
     def _stored(self, table: TableDesc, given: dict[int, Expr]) -> tuple[Expr, ...]:
         """Return one expression per column position: the given value, or else the default."""
@@ -323,7 +334,7 @@ class DmlBinder:
             return Conflict(arbiters, False)
         if not arbiters:
             raise sql_error(
-                "42601",
+                SqlState.SYNTAX_ERROR,
                 "ON CONFLICT DO UPDATE requires inference specification or constraint name",
                 hint="For example, ON CONFLICT (column_name).",
                 position=node.pos,
@@ -346,21 +357,25 @@ class DmlBinder:
             any_will_do = node.constraint is None and not node.elements
             if any_will_do or index.name == node.constraint or columns == wanted_columns:
                 raise sql_error(
-                    "55000",
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
                     "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
                 )
         for index in table.indexes:
             self.st.calls |= bool(index.operators)  # each row must see the writes of earlier rows
             if index.operators and index.name == node.constraint:
                 if node.action != "NOTHING":
-                    raise sql_error("42809", "ON CONFLICT DO UPDATE not supported with exclusion constraints")
+                    raise sql_error(
+                        SqlState.WRONG_OBJECT_TYPE,
+                        "ON CONFLICT DO UPDATE not supported with exclusion constraints",
+                    )
                 return (index.id,)
         if node.constraint is not None:
             for index in unique:
                 if index.name == node.constraint and index.constraint:
                     return (index.id,)
             raise sql_error(
-                "42704", f'constraint "{node.constraint}" for table "{table.name}" does not exist'
+                SqlState.UNDEFINED_OBJECT,
+                f'constraint "{node.constraint}" for table "{table.name}" does not exist',
             )
         if not node.elements:
             return ()
@@ -395,7 +410,8 @@ class DmlBinder:
         )
         if not found:
             raise sql_error(
-                "42P10", "there is no unique or exclusion constraint matching the ON CONFLICT specification"
+                SqlState.INVALID_COLUMN_REFERENCE,
+                "there is no unique or exclusion constraint matching the ON CONFLICT specification",
             )
         return found
 
@@ -477,7 +493,7 @@ class DmlBinder:
                     made[column.position] = self._part(column, node.target, value, place, exprs, old)
                     continue
                 if column.position in made:
-                    raise sql_error("42601", f'multiple assignments to same column "{name}"')
+                    raise sql_error(SqlState.SYNTAX_ERROR, f'multiple assignments to same column "{name}"')
                 if value is None:
                     made[column.position] = self._default(column)
                 elif column.generated is not None or column.identity == "a":
@@ -485,7 +501,9 @@ class DmlBinder:
                         column.name
                     )
                     raise sql_error(
-                        "428C9", f'column "{column.name}" can only be updated to DEFAULT', detail=detail
+                        SqlState.GENERATED_ALWAYS,
+                        f'column "{column.name}" can only be updated to DEFAULT',
+                        detail=detail,
                     )
                 else:
                     made[column.position] = assign(self.st, value, column, place)
@@ -502,7 +520,9 @@ class DmlBinder:
         inner = Scope(exprs.scope)
         plan, names = self.queries.bind_query(given.query, inner)
         if len(names) != len(node.columns):
-            raise sql_error("42601", "number of columns does not match number of values", position=given.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "number of columns does not match number of values", position=given.pos
+            )
         row = MakeArray(row_type((col.type, col.name) for col in plan.columns), plan.columns)
         made, result = self.st.new_col(row.type, "row"), self.st.new_col(row.type, "scalar")
         exprs.applies.append((result, Project((made,), plan, (row,)), "scalar", tuple(inner.outer.values())))
@@ -627,13 +647,13 @@ def _takes_value(column: ColumnDesc, overriding: str | None) -> bool:
     else:
         return not (overriding == "USER" and column.identity)
     message = f'cannot insert a non-DEFAULT value into column "{column.name}"'
-    raise sql_error("428C9", message, detail=detail.format(column.name), hint=hint)
+    raise sql_error(SqlState.GENERATED_ALWAYS, message, detail=detail.format(column.name), hint=hint)
 
 
 def _refuse_default(part: ast.Expr | None, value: ast.Expr) -> None:
     if part is not None and isinstance(value, ast.Default):
         what = "a subfield" if isinstance(part, ast.FieldSelect) else "an array element"
-        raise sql_error("0A000", f"cannot set {what} to DEFAULT", position=part.pos)
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"cannot set {what} to DEFAULT", position=part.pos)
 
 
 def guarded_by_predicates(table: TableDesc, values: dict[int, Expr]) -> dict[int, Expr]:

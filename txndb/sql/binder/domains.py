@@ -22,6 +22,7 @@ from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Col, Expr, Let, Operand, transform
 from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, type_by_oid
+from txndb.sqlstate import SqlState
 
 VALUE = "value"
 
@@ -105,11 +106,11 @@ def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Sc
 
     def test(given: Any, *results: bool | None) -> Any:
         if given is None and domain.not_null:
-            raise sql_error("23502", f"domain {domain.name} does not allow null values")
+            raise sql_error(SqlState.NOT_NULL_VIOLATION, f"domain {domain.name} does not allow null values")
         for name, result in zip(names, results, strict=True):
             if result is False:
                 message = f'value for domain {domain.name} violates check constraint "{name}"'
-                raise sql_error("23514", message, datatype=domain.name, constraint=name)
+                raise sql_error(SqlState.CHECK_VIOLATION, message, datatype=domain.name, constraint=name)
         return given
 
     call = Call(value.type, f"domain {domain.id}", (operand, *conditions), test, None, False, "s")

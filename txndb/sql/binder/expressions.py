@@ -89,6 +89,7 @@ from txndb.sql.types.core import (
     row_type,
 )
 from txndb.sql.types.ordering import group_key
+from txndb.sqlstate import SqlState
 
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 
@@ -185,7 +186,7 @@ class ExprBinder:
             return coerce(self.st, bound, BOOL, "i", position=node.pos)
         if bound.type.oid != BOOL.oid:
             raise sql_error(
-                "42804",
+                SqlState.DATATYPE_MISMATCH,
                 f"argument of {what} must be type boolean, not type {type_display(bound.type)}",
                 position=node.pos,
             )
@@ -213,7 +214,9 @@ class ExprBinder:
     def _computed_field(self, error: SqlError, row: ast.Expr, name: str, position: int) -> Expr:
         """Bind `row.name` as `name(row)` when there is no such field. Raise `error` if there is no such function."""
         functions = (
-            visible_functions(self.st, (name,)) if error.code == "42703" and row != ast.ColumnRef(()) else []
+            visible_functions(self.st, (name,))
+            if error.code == SqlState.UNDEFINED_COLUMN and row != ast.ColumnRef(())
+            else []
         )
         if not any(f.inputs and f.inputs[0].type_oid >= ROW_TYPES for _, f in functions):
             raise error
@@ -236,7 +239,9 @@ class ExprBinder:
         table = node.qualifier[-1] if node.qualifier else ""
         found = whole_row(self.st, self.scope, table, node)
         if found is None:
-            raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
+            raise sql_error(
+                SqlState.UNDEFINED_TABLE, f'missing FROM-clause entry for table "{table}"', position=node.pos
+            )
         return found
 
     def _field(self, node: ast.FieldSelect) -> Expr:
@@ -251,7 +256,7 @@ class ExprBinder:
                     resolver.values[node.pos] = resolver.values[base.pos]
                 return found
             except TxndbError as error:
-                if error.code != "42P01":
+                if error.code != SqlState.UNDEFINED_TABLE:
                     raise
         row = self.bind(base)
         if resolver := self.st.resolving(node):
@@ -304,7 +309,7 @@ class ExprBinder:
         for side, word in ((node.left, "left"), (node.right, "right")):
             if not isinstance(side, ast.RowExpr) or len(side.items) != 2:
                 message = f"wrong number of parameters on {word} side of OVERLAPS expression"
-                raise sql_error("42601", message, position=side.pos)
+                raise sql_error(SqlState.SYNTAX_ERROR, message, position=side.pos)
             args += [self.bind(item) for item in side.items]
         return self.function("overlaps", args, node.pos)
 
@@ -319,7 +324,9 @@ class ExprBinder:
     def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Expr:
         ours, theirs = self.values_of(left), self.values_of(right)
         if len(ours) != len(theirs):
-            raise sql_error("42601", "unequal number of entries in row expressions", position=position)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "unequal number of entries in row expressions", position=position
+            )
         return self._compared(op, list(zip(ours, theirs, strict=True)), position)
 
     def values_of(self, row: ast.RowExpr) -> list[Expr]:
@@ -337,7 +344,9 @@ class ExprBinder:
             row = self.bind(node.base)
             if not row.type.fields and row.type.category != "C":
                 raise sql_error(
-                    "42809", f"type {type_display(row.type)} is not composite", position=node.base.pos
+                    SqlState.WRONG_OBJECT_TYPE,
+                    f"type {type_display(row.type)} is not composite",
+                    position=node.base.pos,
                 )
             if resolver:
                 resolver.row_types[node.pos] = row.type
@@ -350,12 +359,18 @@ class ExprBinder:
             chain = list(takewhile(lambda scope: not scope.has_table(table), self.scope.enclosing_scopes()))
             found = chain[-1].parent if chain else self.scope
             if found is None or (node.qualifier[1:] and not st.has_schema(node.qualifier[-2])):
-                raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
+                raise sql_error(
+                    SqlState.UNDEFINED_TABLE,
+                    f'missing FROM-clause entry for table "{table}"',
+                    position=node.pos,
+                )
             columns = found.listed(found.table_key(node.qualifier))
         elif self.scope.tables:
             columns = [column for column in self.scope.columns if column.starred]
         else:
-            raise sql_error("42601", "SELECT * with no tables specified is not valid", position=node.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "SELECT * with no tables specified is not valid", position=node.pos
+            )
         if resolver:
             resolver.stars[node.pos] = list(columns)
         return [(column.name, _through(st, chain, column.read())) for column in columns]
@@ -453,7 +468,9 @@ class ExprBinder:
         parts = []
         for item in node.items:
             if not isinstance(item, ast.RowExpr):
-                raise sql_error("42601", "a row can be compared with rows only", position=item.pos)
+                raise sql_error(
+                    SqlState.SYNTAX_ERROR, "a row can be compared with rows only", position=item.pos
+                )
             parts.append(self._row_comparison("=", row, item, node.pos))
         result = parts[0] if len(parts) == 1 else Or(BOOL, tuple(parts))
         return Not(BOOL, result) if node.negated else result
@@ -466,7 +483,7 @@ class ExprBinder:
         if kind != "exists" and len(plan.columns) != 1:
             member = kind == "set" and len(plan.columns)
             message = "subquery has too many columns" if member else "subquery must return only one column"
-            raise sql_error("42601", message, position=position or query.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, message, position=position or query.pos)
         first = plan.columns[0].type if plan.columns else INT4
         result = {"exists": BOOL, "scalar": first}.get(kind)
         if result is None:
@@ -559,7 +576,11 @@ class ExprBinder:
             array = coerce(self.st, array, array_of(base.base), "i", position=position)
         element = element_of(array.type)
         if element is None:
-            raise sql_error("42809", "op ANY/ALL (array) requires array on right side", position=position)
+            raise sql_error(
+                SqlState.WRONG_OBJECT_TYPE,
+                "op ANY/ALL (array) requires array on right side",
+                position=position,
+            )
         probe = Col(element, -1)
         call = self._element_test(op, left, probe, position)
         if call.args[1].type != probe.type:
@@ -576,7 +597,9 @@ class ExprBinder:
             )
         if call.type.oid != BOOL.oid:
             raise sql_error(
-                "42809", "op ANY/ALL (array) requires operator to yield boolean", position=position
+                SqlState.WRONG_OBJECT_TYPE,
+                "op ANY/ALL (array) requires operator to yield boolean",
+                position=position,
             )
         return call
 
@@ -627,7 +650,7 @@ class ExprBinder:
     def _array(self, node: ast.ArrayExpr) -> Expr:
         if not node.items:
             raise sql_error(
-                "42P18",
+                SqlState.INDETERMINATE_DATATYPE,
                 "cannot determine type of empty array",
                 hint="Explicitly cast to the desired type, for example ARRAY[]::integer[].",
                 position=node.pos,
@@ -652,7 +675,7 @@ class ExprBinder:
         return coerce(self.st, value, TEXT, "i")
 
     def _default(self, node: ast.Default) -> Expr:
-        raise sql_error("42601", "DEFAULT is not allowed in this context", position=node.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "DEFAULT is not allowed in this context", position=node.pos)
 
     def _named_argument(self, node: ast.NamedArg) -> Expr:
         raise FeatureNotSupportedError("named arguments are not supported", position=node.pos)
@@ -679,13 +702,17 @@ class ExprBinder:
             if fns.is_aggregate(name):
                 fns.make_aggregate(self.st, node, args, None, ())  # 42883 comes first
             message = f"{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"
-            raise sql_error("42809", message, position=node.pos)
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, position=node.pos)
         if node.within and node.over is not None:
             raise FeatureNotSupportedError(f"OVER is not supported for ordered-set aggregate {name}")
         if node.over is not None:
             return self._window_function(node)
         if name in WINDOW_FUNCTIONS:
-            raise sql_error("42809", f"window function {name} requires an OVER clause", position=node.pos)
+            raise sql_error(
+                SqlState.WRONG_OBJECT_TYPE,
+                f"window function {name} requires an OVER clause",
+                position=node.pos,
+            )
         if fns.is_set_returning(self.st, name, len(node.args)):
             return self._set(node)
         if fns.is_aggregate(name) and (node.star or node.args or node.within or name == "count"):
@@ -693,12 +720,14 @@ class ExprBinder:
         if node.star or node.distinct or node.filter is not None or node.order_by:
             what = "DISTINCT" if node.distinct else "FILTER" if node.filter is not None else "*"
             raise sql_error(
-                "42809", f"{what} specified, but {name} is not an aggregate function", position=node.pos
+                SqlState.WRONG_OBJECT_TYPE,
+                f"{what} specified, but {name} is not an aggregate function",
+                position=node.pos,
             )
         args = [self.bind(arg) for arg in node.args]
         if node.variadic and args[-1].type.oid != UNKNOWN.oid and element_of(args[-1].type) is None:
             message = "VARIADIC argument must be an array"
-            raise sql_error("42804", message, position=start_of(node.args[-1]))
+            raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=start_of(node.args[-1]))
         return self.function(name, args, node.pos, schema=node.name[:-1], variadic=node.variadic)
 
     def function(
@@ -739,11 +768,17 @@ class ExprBinder:
     def _window_function(self, node: ast.FunctionCall) -> Expr:
         if self._inside_aggregate:
             message = "aggregate function calls cannot contain window function calls"
-            raise sql_error("42803", message, position=node.pos)
+            raise sql_error(SqlState.GROUPING_ERROR, message, position=node.pos)
         if self._inside_window:
-            raise sql_error("42P20", "window function calls cannot be nested", position=node.pos)
+            raise sql_error(
+                SqlState.WINDOWING_ERROR, "window function calls cannot be nested", position=node.pos
+            )
         if self.windows is None:
-            raise sql_error("42P20", f"window functions are not allowed in {self._place}", position=node.pos)
+            raise sql_error(
+                SqlState.WINDOWING_ERROR,
+                f"window functions are not allowed in {self._place}",
+                position=node.pos,
+            )
         self._inside_window = True
         try:
             return bind_call(self, node, self.windows)
@@ -764,15 +799,21 @@ class ExprBinder:
         if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
             return outer
         if self._inside_aggregate:
-            raise sql_error("42803", "aggregate function calls cannot be nested", position=node.pos)
+            raise sql_error(
+                SqlState.GROUPING_ERROR, "aggregate function calls cannot be nested", position=node.pos
+            )
         if not self.aggregates_allowed:
             raise sql_error(
-                "42803", f"aggregate functions are not allowed in {self._place}", position=node.pos
+                SqlState.GROUPING_ERROR,
+                f"aggregate functions are not allowed in {self._place}",
+                position=node.pos,
             )
         name = node.name[-1]
         if name in ORDERED_SETS and not node.within:
             types = ", ".join(type_display(self.bind(arg).type) for arg in node.args)
-            raise sql_error("42883", f"function {name}({types}) does not exist", position=node.pos)
+            raise sql_error(
+                SqlState.UNDEFINED_FUNCTION, f"function {name}({types}) does not exist", position=node.pos
+            )
         if node.within:
             node = msgspec.structs.replace(
                 node, args=(*(key.expr for key in node.within), *node.args), order_by=node.within
@@ -785,7 +826,7 @@ class ExprBinder:
             for key, item in zip(node.order_by, order, strict=True):
                 if node.distinct and sorted_value(item[0]) not in args:
                     raise sql_error(
-                        "42P10",
+                        SqlState.INVALID_COLUMN_REFERENCE,
                         "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
                         position=key.expr.pos,
                     )
@@ -801,7 +842,7 @@ class ExprBinder:
             return outer
         if not self.aggregates_allowed:
             message = f"grouping operations are not allowed in {self._place}"
-            raise sql_error("42803", message, position=node.pos)
+            raise sql_error(SqlState.GROUPING_ERROR, message, position=node.pos)
         return Grouping(INT4, tuple(self.bind(arg) for arg in node.args))
 
     def _coalesce(self, node: ast.FunctionCall) -> Expr:
@@ -813,7 +854,7 @@ class ExprBinder:
 
     def _nullif(self, node: ast.FunctionCall) -> Expr:
         if len(node.args) != 2:
-            raise sql_error("42601", "NULLIF requires two arguments", position=node.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, "NULLIF requires two arguments", position=node.pos)
         first, right = self.bind(node.args[0]), self.bind(node.args[1])
 
         def body(left: Expr) -> Expr:
@@ -898,7 +939,11 @@ def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) ->
         found = found[node.nth - 1 : node.nth] if node.nth else found
         distinct = {c.col: c for c in found}
         if len(distinct) > 1:
-            raise sql_error("42702", f'column reference "{node.parts[-1]}" is ambiguous', position=node.pos)
+            raise sql_error(
+                SqlState.AMBIGUOUS_COLUMN,
+                f'column reference "{node.parts[-1]}" is ambiguous',
+                position=node.pos,
+            )
         if found:
             if chain and chain[-1].host is not None and isinstance(found[0].col, Col):
                 chain[-1].host.positions.setdefault(found[0].col.id, node.pos)
@@ -956,20 +1001,24 @@ def _through(statement: BindContext, chain: list[Scope], col: Expr) -> Expr:
     if top.parent is not None and top.parent.forbidden:
         table = next((c.table for c in top.parent.columns if c.col == col), "")
         detail = "The combining JOIN type must be INNER or LEFT for a LATERAL reference."
-        raise sql_error("42P10", f'invalid reference to FROM-clause entry for table "{table}"', detail=detail)
+        raise sql_error(
+            SqlState.INVALID_COLUMN_REFERENCE,
+            f'invalid reference to FROM-clause entry for table "{table}"',
+            detail=detail,
+        )
     return top.outer_param(statement, col)
 
 
 def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
     if len(node.parts) > 4:
         message = f"improper qualified name (too many dotted names): {'.'.join(node.parts)}"
-        return sql_error("42601", message, position=node.pos)
+        return sql_error(SqlState.SYNTAX_ERROR, message, position=node.pos)
     if len(node.parts) > 2 and all(
         s.schemas.get(node.parts[-2]) != node.parts[-3] for s in scope.enclosing_scopes()
     ):
         table = node.parts[-2]
         return sql_error(
-            "42P01",
+            SqlState.UNDEFINED_TABLE,
             f'invalid reference to FROM-clause entry for table "{table}"',
             hint=f'There is an entry for table "{table}", but it cannot be referenced from this part of the query.',
             position=node.pos,
@@ -977,9 +1026,13 @@ def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
     if len(node.parts) > 1:
         table = node.parts[-2]
         if any(one.has_table(table) for one in scope.enclosing_scopes()):
-            return sql_error("42703", f"column {'.'.join(node.parts)} does not exist", position=node.pos)
-        return sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
-    return sql_error("42703", f'column "{node.parts[0]}" does not exist', position=node.pos)
+            return sql_error(
+                SqlState.UNDEFINED_COLUMN, f"column {'.'.join(node.parts)} does not exist", position=node.pos
+            )
+        return sql_error(
+            SqlState.UNDEFINED_TABLE, f'missing FROM-clause entry for table "{table}"', position=node.pos
+        )
+    return sql_error(SqlState.UNDEFINED_COLUMN, f'column "{node.parts[0]}" does not exist', position=node.pos)
 
 
 _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {

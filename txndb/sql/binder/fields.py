@@ -18,6 +18,7 @@ from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, Let, MakeA
 from txndb.sql.plan.logical import Logical, Project
 from txndb.sql.types.core import BOOL, SqlType, row_type
 from txndb.sql.types.nested.records import Record
+from txndb.sqlstate import SqlState
 
 
 def field_at(row: Expr, at: int, type_: SqlType) -> Expr:
@@ -38,13 +39,19 @@ def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) ->
     """Return the index and type of a field. Raise 42703 if it is missing, or 42809 for a non-composite type."""
     if type_.kind != "record":
         message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
-        raise sql_error("42809", message, position=position)
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, position=position)
     for at, (known, found) in enumerate(fields_of(st.catalog, type_)):
         if known == name:
             return at, found
     if type_.category == "C":
-        raise sql_error("42703", f'column "{name}" not found in data type {type_}', position=position)
-    raise sql_error("42703", f'could not identify column "{name}" in record data type', position=position)
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN, f'column "{name}" not found in data type {type_}', position=position
+        )
+    raise sql_error(
+        SqlState.UNDEFINED_COLUMN,
+        f'could not identify column "{name}" in record data type',
+        position=position,
+    )
 
 
 def named_field(st: BindContext, row: Expr, name: str, position: int = 0) -> Expr:

@@ -63,6 +63,7 @@ from txndb.sql.plan.logical import (
     walk_plan,
 )
 from txndb.sql.types.core import BOOL, INT8, OID, XID, type_by_oid
+from txndb.sqlstate import SqlState
 
 
 def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
@@ -119,7 +120,7 @@ def _name_columns(
     if given is not None and given.columns:
         if len(given.columns) > len(names):
             raise sql_error(
-                "42P10",
+                SqlState.INVALID_COLUMN_REFERENCE,
                 f'table "{alias}" has {len(names)} columns available but {len(given.columns)} columns specified',
             )
         names = [*given.columns, *names[len(given.columns) :]]
@@ -208,7 +209,11 @@ def _unpopulated(scan: Scan) -> Logical:
 
     def refuse() -> bool:
         message = f'materialized view "{scan.table.name}" has not been populated'
-        raise sql_error("55000", message, hint="Use the REFRESH MATERIALIZED VIEW command.")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            message,
+            hint="Use the REFRESH MATERIALIZED VIEW command.",
+        )
 
     gate = Filter(scan.columns, scan, (Call(BOOL, "is populated", (), refuse, volatility="s"),))
     return Limit(scan.columns, gate, None, None)  # keeps row conditions from being merged into the filter
@@ -308,7 +313,7 @@ def _bind_cte_reference(binder: BindsQueries, item: ast.TableRef, scope: Scope, 
         plan, names = _bind_cte_rows(binder, common, item.pos)
     if len(cte.columns) > len(names):
         raise sql_error(
-            "42P10",
+            SqlState.INVALID_COLUMN_REFERENCE,
             f'WITH query "{cte.name}" has {len(names)} columns available but {len(cte.columns)} columns specified',
             position=cte.pos,
         )
@@ -376,7 +381,7 @@ def bind_cte(binder: BindsQueries, cte: ast.CommonTable, scope: Scope) -> tuple[
         if cte.recursive and names_itself(cte):
             return bind_recursive(binder, cte, scope.sibling())
         if cte.search or cte.cycle:
-            raise sql_error("42601", "WITH query is not recursive", position=cte.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, "WITH query is not recursive", position=cte.pos)
         assert isinstance(cte.query, ast.Query)  # see `BindContext.define`
         return binder.bind_query(cte.query, scope.sibling())
     finally:
@@ -387,7 +392,7 @@ def plan_modifying_cte(st: BindContext, common: Cte) -> ModifyingCte:
     """Return the plan of a data-modifying CTE, which is built at the first reference."""
     if common.table.recursive and names_itself(common.table):
         message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
-        raise sql_error("42P19", message, position=common.table.pos)
+        raise sql_error(SqlState.INVALID_RECURSION, message, position=common.table.pos)
     if st.plan_modifying_cte is None:
         raise FeatureNotSupportedError("views must not contain data-modifying statements in WITH")
     for change in st.changes:
@@ -410,7 +415,7 @@ def _bind_returning_rows(binder: BindsQueries, common: Cte, position: int) -> tu
     change = plan_modifying_cte(st, common)
     if change.plan.output is None:
         message = f'WITH query "{cte.name}" does not have a RETURNING clause'
-        raise sql_error("0A000", message, position=position)
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=position)
     columns = tuple(st.new_col(column.type, column.name) for column in change.plan.output)
     return WorkingRows(columns, change.number), [column.name for column in change.plan.output]
 

@@ -60,6 +60,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import compares, group_key
+from txndb.sqlstate import SqlState
 
 INT4_MAX: Final = 2**31 - 1
 
@@ -141,7 +142,11 @@ def note_member(st: BindContext, node: ast.Expr) -> None:
     if isinstance(node, ast.Operation) and node.schema:
         st.schemas_of((node.schema, node.op), node.pos)
         if not extension or extension_schema(st.naming, extension) != node.schema:
-            raise sql_error("42883", f"operator does not exist: {node.schema}.{node.op}", position=node.pos)
+            raise sql_error(
+                SqlState.UNDEFINED_FUNCTION,
+                f"operator does not exist: {node.schema}.{node.op}",
+                position=node.pos,
+            )
     if extension and (resolver := st.resolving(node)):
         resolver.members[node.pos] = EXTENSIONS[extension].id
 
@@ -222,7 +227,7 @@ def make_function(
 ) -> Expr:
     """Bind a call of a built-in function and coerce its arguments."""
     if schema and schema[-1] != "public" and not st.has_schema(schema[-1]):
-        raise sql_error("3F000", f'schema "{schema[-1]}" does not exist')
+        raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{schema[-1]}" does not exist')
     if name in REFUSED:
         raise FeatureNotSupportedError(f"{name}() is not supported: {REFUSED[name]}")
     if name == "age" and [arg.type for arg in args] == [XID]:
@@ -296,7 +301,7 @@ def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
     if not compares(type_):
         hint = "Use an explicit ordering operator or modify the query." if what == "ordering" else ""
         message = f"could not identify an {what} operator for type {type_display(type_)}"
-        raise sql_error("42883", message, hint=hint, position=position)
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, message, hint=hint, position=position)
 
 
 # --- aggregates
@@ -327,7 +332,9 @@ def make_aggregate(
     name = node.name[-1]
     if not args and not node.star:
         raise sql_error(
-            "42809", f"{name}(*) must be used to call a parameterless aggregate function", position=node.pos
+            SqlState.WRONG_OBJECT_TYPE,
+            f"{name}(*) must be used to call a parameterless aggregate function",
+            position=node.pos,
         )
     if name == GATHER:
         spec = builtin.Aggregate(name, (), RECORD, _gather, init=list, final=tuple, strict=False)
@@ -361,9 +368,15 @@ def argument_names(call: ast.FunctionCall) -> list[str]:
     for arg in call.args:
         if not isinstance(arg, ast.NamedArg):
             if names:
-                raise sql_error("42601", "positional argument cannot follow named argument", position=arg.pos)
+                raise sql_error(
+                    SqlState.SYNTAX_ERROR,
+                    "positional argument cannot follow named argument",
+                    position=arg.pos,
+                )
         elif arg.name in names:
-            raise sql_error("42601", f'argument name "{arg.name}" used more than once', position=arg.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f'argument name "{arg.name}" used more than once', position=arg.pos
+            )
         else:
             names.append(arg.name)
     return names
@@ -382,7 +395,7 @@ def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
         args.append(named.pop(name, ast.Literal("string", default)))
     if named:
         message = f"function {call.name[-1]} with these names of arguments does not exist"
-        raise sql_error("42883", message, position=call.pos)
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, message, position=call.pos)
     return msgspec.structs.replace(call, args=tuple(args))
 
 
@@ -403,7 +416,7 @@ def defined_rows(
     name = call.name[-1]
     if name not in ROW_FUNCTIONS or len(given) != 1:
         message = 'a column definition list is only allowed for functions returning "record"'
-        raise sql_error("42601", message, position=definitions[0].pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, position=definitions[0].pos)
     columns = [(d.name, resolve_type_name(st, d.type)) for d in definitions]
     arg = coerce(st, given[0], ROW_FUNCTIONS[name][0], "i")
     rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, True, "s", "session")
@@ -430,7 +443,7 @@ def set_returning(
     """Return the coerced arguments and the result columns of a set-returning function."""
     if name in ROW_FUNCTIONS:
         message = 'a column definition list is required for functions returning "record"'
-        raise sql_error("42601", message, position=position)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, position=position)
     if name == "unnest" and len(args) == 1 and args[0].type.oid in MULTIRANGES:
         one = type_by_oid(MULTIRANGES[args[0].type.oid])
         args = [Call(array_of(one), "ranges of", (args[0],), multiranges.members)]

@@ -30,6 +30,7 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.plan.logical import Aggregation, Apply, Barrier, Filter, Join, Logical, Project, Scan
+from txndb.sqlstate import SqlState
 
 N = TypeVar("N", bound=Expr)
 
@@ -97,7 +98,9 @@ def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list
         if any(keys.index(key) not in held for held in sets):
             message = "an argument before WITHIN GROUP that some grouping sets lack is not supported"
             raise sql_error(
-                "0A000", message, position=binder.positions.get(min(columns_of(key), default=0), 0)
+                SqlState.FEATURE_NOT_SUPPORTED,
+                message,
+                position=binder.positions.get(min(columns_of(key), default=0), 0),
             )
 
 
@@ -122,7 +125,7 @@ def _check_groupings(groupings: list[Grouping], keys: list[Expr], binder: ExprBi
     for arg in [arg for grouping in groupings for arg in grouping.args if arg not in keys]:
         message = "arguments to GROUPING must be grouping expressions of the associated query level"
         place = min((binder.positions.get(column, 0) for column in columns_of(arg)), default=0)
-        raise sql_error("42803", message, position=place)
+        raise sql_error(SqlState.GROUPING_ERROR, message, position=place)
 
 
 def _computed_once(st: BindContext, plan: Logical, keys: list[Expr]) -> tuple[Logical, list[Expr]]:
@@ -149,7 +152,7 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Expr], exprs: l
         column for *_, outer in binder.applies for column, _ in outer if column in binder.for_subqueries
     ]:
         message = "aggregate functions are not allowed in GROUP BY"
-        raise sql_error("42803", message, position=binder.positions[column.id])
+        raise sql_error(SqlState.GROUPING_ERROR, message, position=binder.positions[column.id])
     plan = binder.take_applies(plan)
     binder.applies = above
     return plan
@@ -209,7 +212,7 @@ def _check_grouped(expr: Expr, known: set[int], binder: ExprBinder) -> None:
                 name = f"{entry.table}.{entry.name}" if entry.table else entry.name
                 break
         raise sql_error(
-            "42803",
+            SqlState.GROUPING_ERROR,
             f'column "{name}" must appear in the GROUP BY clause or be used in an aggregate function',
             position=binder.positions.get(col_id, 0),
         )

@@ -20,6 +20,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping
 from txndb.sql.plan.logical import Aggregation, Logical, Project, Shared, is_volatile_plan, set_operation
 from txndb.sql.types.core import INT4
+from txndb.sqlstate import SqlState
 
 SETS_MAX: Final = 4096
 CUBE_MAX: Final = 12
@@ -33,7 +34,7 @@ def grouping_sets(items: Sequence[ast.Expr], *, distinct: bool) -> list[Keys] | 
         return None
     choices = [_ways(item) for item in items]
     if prod(map(len, choices)) > SETS_MAX:
-        raise sql_error("54011", f"too many grouping sets present (maximum {SETS_MAX})")
+        raise sql_error(SqlState.TOO_MANY_COLUMNS, f"too many grouping sets present (maximum {SETS_MAX})")
     sets = [tuple(dict.fromkeys(chain.from_iterable(way))) for way in product(*choices)]
     if distinct:
         sets = list({frozenset(keys): keys for keys in reversed(sets)}.values())[::-1]
@@ -56,7 +57,9 @@ def _ways(item: ast.Expr) -> list[Keys]:
     if item.kind == "ROLLUP":
         return [tuple(chain.from_iterable(parts[:count])) for count in range(len(parts), -1, -1)]
     if len(parts) > CUBE_MAX:
-        raise sql_error("54011", f"CUBE is limited to {CUBE_MAX} elements", position=item.pos)
+        raise sql_error(
+            SqlState.TOO_MANY_COLUMNS, f"CUBE is limited to {CUBE_MAX} elements", position=item.pos
+        )
     return [
         tuple(chain.from_iterable(chosen))
         for count in range(len(parts), -1, -1)

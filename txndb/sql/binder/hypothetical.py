@@ -11,6 +11,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 HYPOTHETICAL: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
 _ONE: Final = ast.Literal("integer", 1)
@@ -21,7 +22,7 @@ def as_counts(call: ast.FunctionCall) -> ast.Expr:
     name = call.name[-1]
     if len(call.args) != len(call.within):
         message = f"function {name} needs as many direct arguments as ordering columns"
-        raise sql_error("42883", message, position=call.pos)
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, message, position=call.pos)
     keys = ast.RowExpr(tuple(key.expr for key in call.within))
 
     def count(condition: ast.Expr) -> ast.Expr:

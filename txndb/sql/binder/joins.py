@@ -22,6 +22,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, Param, transform
 from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, Project, Scan, is_volatile_plan
 from txndb.sql.types.core import BOOL
+from txndb.sqlstate import SqlState
 
 PRESENT: Final = "(present)"
 
@@ -123,7 +124,9 @@ def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, n
     conditions, stored = [], []
     for at, name in enumerate(using):
         if name in using[:at]:
-            raise sql_error("42701", f'column name "{name}" appears more than once in USING clause')
+            raise sql_error(
+                SqlState.DUPLICATE_COLUMN, f'column name "{name}" appears more than once in USING clause'
+            )
         sides = _take_name(left, name, "left"), _take_name(right, name, "right")
         a, b = (side.read() for side in sides)
         pair = unify(st, [a, b], "JOIN/USING", positions=[0, 0])
@@ -149,9 +152,14 @@ def _take_name(side: Scope, name: str, word: str) -> ScopeColumn:
     """Find a USING column on one side. From now on, only its qualified name refers to it."""
     found = side.lookup((name,))
     if not found:
-        raise sql_error("42703", f'column "{name}" specified in USING clause does not exist in {word} table')
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN,
+            f'column "{name}" specified in USING clause does not exist in {word} table',
+        )
     if len(found) > 1:
-        raise sql_error("42702", f'common column name "{name}" appears more than once in {word} table')
+        raise sql_error(
+            SqlState.AMBIGUOUS_COLUMN, f'common column name "{name}" appears more than once in {word} table'
+        )
     found[0].unqualified = found[0].starred = False
     return found[0]
 

@@ -24,6 +24,7 @@ from txndb.sql.binder.scope import Scope
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
 from txndb.sql.plan.logical import Apply, Distinct, Join, LockTarget, Logical, Project, Scan, Shared
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 _STRENGTHS: Final = {
@@ -58,7 +59,9 @@ def bind_locking(
     if keys := [column for target in targets for column in target.key]:
         plan = _with_keys(plan, keys)
         if not set(keys) <= set(plan.columns):
-            raise sql_error("0A000", "rows that are grouped or combined cannot be locked")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, "rows that are grouped or combined cannot be locked"
+            )
     return _with_locks(queries, plan, wanted), targets
 
 
@@ -66,7 +69,7 @@ def _from_items(clause: ast.Locking, plan: Logical, scope: Scope) -> list[Logica
     for name in clause.of:
         if not scope.has_table(name.name):
             raise sql_error(
-                "42P01",
+                SqlState.UNDEFINED_TABLE,
                 f'relation "{name}" in FOR {clause.strength} clause not found in FROM clause',
                 position=name.pos,
             )
@@ -96,7 +99,10 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
     for child in plan.inputs():
         for target in _targets(child, wanted):
             if any(child is side for side in nullable):
-                raise sql_error("0A000", "FOR UPDATE cannot be applied to the nullable side of an outer join")
+                raise sql_error(
+                    SqlState.FEATURE_NOT_SUPPORTED,
+                    "FOR UPDATE cannot be applied to the nullable side of an outer join",
+                )
             yield target
 
 

@@ -20,6 +20,7 @@ from txndb.sql.plan.expr import Col, Expr, IsTest
 from txndb.sql.plan.logical import Join, JoinKind
 from txndb.sql.plan.physical import MergeAction
 from txndb.sql.types.core import BOOL
+from txndb.sqlstate import SqlState
 
 
 def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
@@ -55,10 +56,12 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
 
 def _check_clauses(node: ast.Merge) -> None:
     if any(table.recursive for table in node.with_):
-        raise sql_error("42601", "WITH RECURSIVE is not supported for MERGE statement")
+        raise sql_error(SqlState.SYNTAX_ERROR, "WITH RECURSIVE is not supported for MERGE statement")
     for at, when in enumerate(node.whens):
         if any(other.matched == when.matched and other.condition is None for other in node.whens[:at]):
-            raise sql_error("42601", "unreachable WHEN clause specified after unconditional WHEN clause")
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "unreachable WHEN clause specified after unconditional WHEN clause"
+            )
 
 
 def _action(binder: DmlBinder, when: ast.MergeWhen, scope: Scope, own: Scope, key: Col) -> MergeAction:

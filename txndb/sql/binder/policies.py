@@ -30,6 +30,7 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, Col, Const, Expr, Or
 from txndb.sql.plan.logical import Barrier, Filter, Logical, Scan
 from txndb.sql.types.core import BOOL
+from txndb.sqlstate import SqlState
 
 
 def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
@@ -52,7 +53,8 @@ class Policies:
     ) -> None:
         if not queries.st.info.row_security:
             raise sql_error(
-                "42501", f'query would be affected by row-level security policy for table "{table.name}"'
+                SqlState.INSUFFICIENT_PRIVILEGE,
+                f'query would be affected by row-level security policy for table "{table.name}"',
             )
         self._st, self._acl_checker, self._table = queries.st, required.acl_checker, table
         self._exprs = policy_binder(queries, table, cols)
@@ -62,11 +64,16 @@ class Policies:
         if text is NOT_FOR_THE_PAST:
             detail = "It reads other tables, calls a function, or its table has other columns now."
             raise sql_error(
-                "42501", f'policy "{policy.name}" for table "{name}" cannot judge the past', detail=detail
+                SqlState.INSUFFICIENT_PRIVILEGE,
+                f'policy "{policy.name}" for table "{name}" cannot judge the past',
+                detail=detail,
             )
         node = restore(self._st.catalog, text, self._table)
         if self._table.id in under_way and any(isinstance(part, ast.Query) for part in nodes_in(node)):
-            raise sql_error("42P17", f'infinite recursion detected in policy for relation "{name}"')
+            raise sql_error(
+                SqlState.INVALID_OBJECT_DEFINITION,
+                f'infinite recursion detected in policy for relation "{name}"',
+            )
         under_way.append(self._table.id)
         with inside_definition(self._st, self._acl_checker):
             bound = self._exprs.bind_condition(node, "POLICY")
@@ -113,7 +120,7 @@ class Policies:
 
 def _must_hold(message: str, holds: bool | None) -> bool:
     if not holds:
-        raise sql_error("42501", message)
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, message)
     return True
 
 

@@ -14,6 +14,7 @@ from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sqlstate import SqlState
 
 
 class RelationPrivileges:
@@ -84,7 +85,7 @@ class RequiredPrivileges:
     def check_all(self) -> None:
         """Raise 42501 if a required privilege is missing."""
         for table in self._refused:
-            raise sql_error("42501", f"permission denied for table {table.name}")
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for table {table.name}")
         for required in self._relations:
             if required.relation.id != self.fill_target_id:
                 required.check_all()

@@ -62,6 +62,7 @@ from txndb.sql.plan.logical import (
     set_operation,
 )
 from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
+from txndb.sqlstate import SqlState
 
 
 class _Target(msgspec.Struct):
@@ -124,8 +125,10 @@ class QueryBinder:
         if query.locking:
             strength = query.locking[0].strength
             if isinstance(body, ast.Values):
-                raise sql_error("0A000", f"FOR {strength} cannot be applied to VALUES")
-            raise sql_error("0A000", f"FOR {strength} is not allowed with UNION/INTERSECT/EXCEPT")
+                raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"FOR {strength} cannot be applied to VALUES")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, f"FOR {strength} is not allowed with UNION/INTERSECT/EXCEPT"
+            )
         match body:
             case ast.Values():
                 plan, names = self.bind_values(body, scope)
@@ -140,7 +143,9 @@ class QueryBinder:
     def with_ties(self, query: ast.Query, plan: Logical, items: Sequence[SortItem], scope: Scope) -> Logical:
         """Plan FETCH FIRST … WITH TIES: the first rows in order, and the peers of the last of them."""
         if query.locking and query.locking[0].wait == "SKIP LOCKED":
-            raise sql_error("42601", "SKIP LOCKED and WITH TIES options cannot be used together")
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "SKIP LOCKED and WITH TIES options cannot be used together"
+            )
         order = tuple((item.expr, item.descending, item.nulls_first) for item in items)
         rank = WindowCall(INT8, "rank", (), None, None, (), order, Frame())
         column = self.st.new_col(INT8, "rank")
@@ -149,7 +154,10 @@ class QueryBinder:
         last, offset = self._bounds(query, scope, first)
         assert last is not None
         if last == Const(INT8, None):
-            raise sql_error("2201W", "row count cannot be null in FETCH FIRST ... WITH TIES clause")
+            raise sql_error(
+                SqlState.INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
+                "row count cannot be null in FETCH FIRST ... WITH TIES clause",
+            )
         if offset is not None:
             last = fns.make_operator(self.st, "+", last, offset)
         wanted = fns.make_operator(self.st, "<=", column, last)
@@ -171,7 +179,9 @@ class QueryBinder:
             expr = exprs.bind_as(node, INT8, "a")
             for col in columns_read(exprs, expr):
                 message = f"argument of {clause} must not contain variables"
-                raise sql_error("42P10", message, position=exprs.positions.get(col.id, node.pos))
+                raise sql_error(
+                    SqlState.INVALID_COLUMN_REFERENCE, message, position=exprs.positions.get(col.id, node.pos)
+                )
             bounds.append(first.value(exprs, expr) if exprs.applies else expr)
         return bounds
 
@@ -182,7 +192,9 @@ class QueryBinder:
         width = len(rows[0])
         for row, values in zip(body.rows, rows, strict=True):
             if len(values) != width:
-                raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
+                raise sql_error(
+                    SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length", position=row[0].pos
+                )
         for i in range(width):
             places = [start_of(row[min(i, len(row) - 1)]) for row in body.rows]
             column = unify(self.st, [row[i] for row in rows], "VALUES", positions=places)
@@ -218,7 +230,7 @@ class QueryBinder:
             right, _ = self.bind_operand(operand, scope)
             if len(types) != len(right.columns):
                 raise sql_error(
-                    "42601",
+                    SqlState.SYNTAX_ERROR,
                     f"each {body.op} query must have the same number of columns",
                     position=target_places(operand, 1)[0],
                 )
@@ -285,7 +297,7 @@ class QueryBinder:
                 output.add_table("", names, list(plan.columns))
                 self.exprs(output, "ORDER BY").bind(key.expr)  # raises for a name that is no output column
                 raise sql_error(
-                    "0A000",
+                    SqlState.FEATURE_NOT_SUPPORTED,
                     "invalid UNION/INTERSECT/EXCEPT ORDER BY clause",
                     detail="Only result column names can be used, not expressions or functions.",
                     hint="Add the expression/function to every SELECT, or move the UNION into a FROM clause.",
@@ -315,18 +327,22 @@ def output_column(
 ) -> Col | None:
     """Return the output column that an ORDER BY or GROUP BY item refers to by position or name."""
     if isinstance(node, ast.Literal) and node.kind != "integer":
-        raise sql_error("42601", f"non-integer constant in {clause}", position=node.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, f"non-integer constant in {clause}", position=node.pos)
     if isinstance(node, ast.Literal):
         assert isinstance(node.value, int)
         if not 1 <= node.value <= len(names):
             raise sql_error(
-                "42P10", f"{clause} position {node.value} is not in select list", position=node.pos
+                SqlState.INVALID_COLUMN_REFERENCE,
+                f"{clause} position {node.value} is not in select list",
+                position=node.pos,
             )
         return columns[node.value - 1]
     if isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
         found = {c for n, c in zip(names, columns, strict=True) if n == node.parts[0]}
         if len(found) > 1:
-            raise sql_error("42702", f'{clause} "{node.parts[0]}" is ambiguous', position=node.pos)
+            raise sql_error(
+                SqlState.AMBIGUOUS_COLUMN, f'{clause} "{node.parts[0]}" is ambiguous', position=node.pos
+            )
         return next(iter(found), None)
     return None
 
@@ -365,7 +381,9 @@ class SelectBinder:
         """Return the plan and the names of its output columns."""
         select = self.select
         if select.into is not None:
-            raise sql_error("42601", "SELECT ... INTO is not allowed here", position=select.into.name.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "SELECT ... INTO is not allowed here", position=select.into.name.pos
+            )
         plan = bind_from(self.queries, select.from_, self.scope)
         plan = self.queries.filtered(plan, self.scope, select.where)
         if self.query.locking:
@@ -433,7 +451,10 @@ class SelectBinder:
 
     def _must_not_lock(self, what: str) -> None:
         if self.query.locking:
-            raise sql_error("0A000", f"FOR {self.query.locking[0].strength} is not allowed with {what}")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                f"FOR {self.query.locking[0].strength} is not allowed with {what}",
+            )
 
     def _sets_of_distinct(
         self,
@@ -491,7 +512,9 @@ class SelectBinder:
             return
         if any(t.expr == key for t in targets[: _output_index(node, targets, "GROUP BY") or 0]):
             message = "grouping sets over two output columns with the same expression are not supported"
-            raise sql_error("0A000", message, hint="Name the two in a subquery.", position=node.pos)
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, message, hint="Name the two in a subquery.", position=node.pos
+            )
 
     def _sets_first(
         self, plan: Logical, keys: list[Expr], exprs: list[Expr]
@@ -564,10 +587,14 @@ class SelectBinder:
             key = binder.bind_known(node)
             self.exprs.applies += binder.applies
         if needs_grouping(key):
-            raise sql_error("42803", "aggregate functions are not allowed in GROUP BY", position=node.pos)
+            raise sql_error(
+                SqlState.GROUPING_ERROR, "aggregate functions are not allowed in GROUP BY", position=node.pos
+            )
         if any(isinstance(part, WindowCall) for part in walk(key)):
             place = next(target.node.pos for target in targets if target.expr is key)
-            raise sql_error("42P20", "window functions are not allowed in GROUP BY", position=place)
+            raise sql_error(
+                SqlState.WINDOWING_ERROR, "window functions are not allowed in GROUP BY", position=place
+            )
         return key
 
     def _output(
@@ -589,7 +616,9 @@ class SelectBinder:
                 continue
             if self.select.distinct and not self.select.distinct_on and places.get(expr) is None:
                 message = "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
-                raise sql_error("42P10", message, position=self.query.order_by[0].pos)
+                raise sql_error(
+                    SqlState.INVALID_COLUMN_REFERENCE, message, position=self.query.order_by[0].pos
+                )
             column = self._key_column(expr, "sort", places, exprs, cols)
             key = column if column.type.is_collatable else collated(self.st, [column])[0]
             keys.append(SortItem(key, item.descending, item.nulls_first))
@@ -654,7 +683,7 @@ class SelectBinder:
         leading = [sorted_value(k.expr) for k in keys[: len(on)]]
         if any(k not in on for k in leading):
             raise sql_error(
-                "42P10",
+                SqlState.INVALID_COLUMN_REFERENCE,
                 "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
                 position=self.select.distinct_on[0].pos,
             )

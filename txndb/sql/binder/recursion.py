@@ -20,6 +20,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
 from txndb.sql.types.core import TEXT, UNKNOWN
+from txndb.sqlstate import SqlState
 
 
 def names_itself(table: ast.CommonTable) -> bool:
@@ -42,7 +43,7 @@ def _place_of_name(tree: object, name: str) -> int:
 
 def _misplaced(table: ast.CommonTable, where: str, position: int) -> SqlError:
     message = f'recursive reference to query "{table.name}" must not appear {where}'
-    return sql_error("42P19", message, position=position)
+    return sql_error(SqlState.INVALID_RECURSION, message, position=position)
 
 
 def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
@@ -54,7 +55,7 @@ def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
         raise _misplaced(table, "within its non-recursive term", place)
     if not isinstance(body, ast.SetOperation) or body.op != "UNION":
         raise sql_error(
-            "42P19",
+            SqlState.INVALID_RECURSION,
             f'recursive query "{table.name}" does not have the form '
             "non-recursive-term UNION [ALL] recursive-term",
             position=table.pos,
@@ -114,7 +115,9 @@ def _rounds(
         st.recursions_done += 1
     if len(step.columns) != len(columns):
         place = target_places(body.right, 1)[0]
-        raise sql_error("42601", "each UNION query must have the same number of columns", position=place)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "each UNION query must have the same number of columns", position=place
+        )
     _check(step, recursion, body.right)
     types = [c.type for c in columns]
     step = binder.coerce_unknown_outputs(step, types)
@@ -123,7 +126,7 @@ def _rounds(
         overall = common_type([own, made.type], "UNION")
         if overall != own:
             raise sql_error(
-                "42804",
+                SqlState.DATATYPE_MISMATCH,
                 f'recursive query "{table.name}" column {number} has type {type_display(own)} in non-recursive '
                 f"term but type {type_display(overall)} overall",
                 hint="Cast the output of the non-recursive term to the correct type.",
@@ -161,7 +164,7 @@ def _check(plan: Logical, recursion: Recursion, body: ast.QueryBody) -> bool:
         message = "aggregate functions are not allowed in a recursive query's recursive term"
         calls = (node for node in nodes_in(body) if isinstance(node, ast.FunctionCall) and node.pos)
         place = min((call.pos for call in calls if fns.is_aggregate(call.name[-1])), default=0)
-        raise sql_error("42P19", message, position=place)
+        raise sql_error(SqlState.INVALID_RECURSION, message, position=place)
     if isinstance(plan, Join):
         padded = {"LEFT": found[1], "RIGHT": found[0], "FULL": any(found), "INNER": False}
         what = "an outer join" if padded[plan.kind] else ""

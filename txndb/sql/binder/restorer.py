@@ -25,6 +25,7 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.parse import ast
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sqlstate import SqlState
 
 _SCOPES = ("query", "select", "insert", "update", "delete", "merge")
 
@@ -78,7 +79,7 @@ class Restorer:
     def syntax(self, definition: Definition) -> Any:
         if definition.tree is None:
             raise sql_error(
-                "42P17",
+                SqlState.INVALID_OBJECT_DEFINITION,
                 "a definition that an earlier release stored as text is no longer valid",
                 detail=f"The text is: {definition.text}",
                 hint="Drop it, or replace it.",

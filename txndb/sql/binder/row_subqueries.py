@@ -20,6 +20,7 @@ from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, MemberSet, Not
 from txndb.sql.plan.logical import ApplyKind, Project
 from txndb.sql.types.core import BOOL, row_type
 from txndb.sql.types.ordering import group_key
+from txndb.sqlstate import SqlState
 
 Compare = Callable[[Any, Any], Any]
 
@@ -32,7 +33,7 @@ class RowQuery:
         self._plan, self._inner = exprs.inner_query(query)
         if len(values) != len(self._plan.columns):
             how = "many" if len(values) < len(self._plan.columns) else "few"
-            raise sql_error("42601", f"subquery has too {how} columns", position=position)
+            raise sql_error(SqlState.SYNTAX_ERROR, f"subquery has too {how} columns", position=position)
         self._pairs = list(zip(values, self._plan.columns, strict=True))
 
     def _rows(self, kind: ApplyKind, fields: Sequence[Expr]) -> Col:

@@ -15,6 +15,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call
 from txndb.sql.plan.logical import Filter, Logical, Scan
 from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, RECORD
+from txndb.sqlstate import SqlState
 
 _HASH_BYTES: Final = 6
 
@@ -26,10 +27,12 @@ def sampled(exprs: ExprBinder, item: ast.SampledTable, scan: Logical) -> Logical
         message = "TABLESAMPLE clause can only be applied to tables and materialized views"
         raise FeatureNotSupportedError(message, position=item.pos)
     if method.name not in ("system", "bernoulli"):
-        raise sql_error("42704", f"tablesample method {method} does not exist", position=method.pos)
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f"tablesample method {method} does not exist", position=method.pos
+        )
     if len(item.args) != 1:
         message = f"tablesample method {method} requires 1 argument, not {len(item.args)}"
-        raise sql_error("2202H", message, position=method.pos)
+        raise sql_error(SqlState.INVALID_TABLESAMPLE_ARGUMENT, message, position=method.pos)
     percent = exprs.bind_as(item.args[0], FLOAT4, "a")
     seed = exprs.function("random", []) if item.seed is None else exprs.bind_as(item.seed, FLOAT8, "a")
     first = InitPlans()
@@ -42,11 +45,13 @@ def sampled(exprs: ExprBinder, item: ast.SampledTable, scan: Logical) -> Logical
 
 def _rule(percent: float | None, seed: float | None) -> tuple[float, float]:
     if percent is None:
-        raise sql_error("2202H", "TABLESAMPLE parameter cannot be null")
+        raise sql_error(SqlState.INVALID_TABLESAMPLE_ARGUMENT, "TABLESAMPLE parameter cannot be null")
     if seed is None:
-        raise sql_error("2202G", "TABLESAMPLE REPEATABLE parameter cannot be null")
+        raise sql_error(
+            SqlState.INVALID_TABLESAMPLE_REPEAT, "TABLESAMPLE REPEATABLE parameter cannot be null"
+        )
     if not 0 <= percent <= 100:
-        raise sql_error("2202H", "sample percentage must be between 0 and 100")
+        raise sql_error(SqlState.INVALID_TABLESAMPLE_ARGUMENT, "sample percentage must be between 0 and 100")
     return percent / 100 * 256**_HASH_BYTES, seed
 
 

@@ -26,6 +26,7 @@ from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
+from txndb.sqlstate import SqlState
 
 
 class ScopeColumn(msgspec.Struct):
@@ -248,7 +249,9 @@ class BindContext:
             or index <= self.absent_params
             or (self.variables is not None and index > self.variables.numbered)
         ):
-            raise sql_error("42P02", f"there is no parameter ${index}", position=position)
+            raise sql_error(
+                SqlState.UNDEFINED_PARAMETER, f"there is no parameter ${index}", position=position
+            )
         while len(self.param_types) < index:
             self.param_types.append(None)
         return Param(self.inferred_type(index - 1) or UNKNOWN, index - 1)
@@ -267,12 +270,14 @@ class BindContext:
                 raise FeatureNotSupportedError("MERGE not supported in WITH query", position=table.pos)
             if table.name in names:
                 raise sql_error(
-                    "42712", f'WITH query name "{table.name}" specified more than once', position=table.pos
+                    SqlState.DUPLICATE_ALIAS,
+                    f'WITH query name "{table.name}" specified more than once',
+                    position=table.pos,
                 )
             names.add(table.name)
             if not isinstance(table.query, ast.Query) and (scope.parent is not None or not self.is_top):
                 message = "WITH clause containing a data-modifying statement must be at the top level"
-                raise sql_error("0A000", message, position=table.pos)
+                raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=table.pos)
         before, references = len(self.ctes), _table_names(owner if tables else None)
         frames = [
             {table.name: Cte(table, before + (len(tables) if table.recursive else at), scope, references)}
@@ -322,21 +327,23 @@ class BindContext:
                 return relation
         if (member := member_relation(self.naming, name.parts)) is not None:
             return member
-        raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
+        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist', position=name.pos)
 
     def find_table(self, name: ast.Name) -> TableDesc:
         """Find a stored table that DML can modify. Raise 42501 for a system table."""
         found = self.find_relation(name)
         if isinstance(found, VirtualTable):
             raise sql_error(
-                "42501", f'permission denied: "{found.name}" is a system catalog', position=name.pos
+                SqlState.INSUFFICIENT_PRIVILEGE,
+                f'permission denied: "{found.name}" is a system catalog',
+                position=name.pos,
             )
         if isinstance(found, ViewDesc):
-            raise sql_error("42809", f'"{found.name}" is not a table', position=name.pos)
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a table', position=name.pos)
         if isinstance(found, SequenceDesc):
-            raise sql_error("42809", f'cannot change sequence "{found.name}"')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'cannot change sequence "{found.name}"')
         if found.query:
-            raise sql_error("42809", f'cannot change materialized view "{found.name}"')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'cannot change materialized view "{found.name}"')
         return found
 
     def has_schema(self, name: str) -> bool:
@@ -348,7 +355,9 @@ def must_be_here(info: SessionInfo, name: ast.Name) -> None:
     """Raise 0A000 for a name in another database."""
     if name.database is not None and name.database != info.database:
         raise sql_error(
-            "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f'cross-database references are not implemented: "{name}"',
+            position=name.pos,
         )
 
 
@@ -356,15 +365,21 @@ def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Na
     """Return the id of the schema in which a new object is created. Raise 42501 without CREATE on it."""
     path = [schema for schema in info.effective_path(statement_catalog) if schema != info.temporary]
     if name.schema is None and not path and set(info.search_path) - {info.temporary}:
-        raise sql_error("3F000", "no schema has been selected to create in", position=name.pos)
+        raise sql_error(
+            SqlState.INVALID_SCHEMA_NAME, "no schema has been selected to create in", position=name.pos
+        )
     schema = name.schema or (path[0] if path else "public")
     found = statement_catalog.schema(schema, info.database_id)
     if found is None:
         if schema in ("pg_catalog", "information_schema"):
-            raise sql_error("42501", f'permission denied to create "{name}"', position=name.pos)
-        raise sql_error("3F000", f'schema "{schema}" does not exist', position=name.pos)
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to create "{name}"', position=name.pos
+            )
+        raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{schema}" does not exist', position=name.pos)
     if schema != info.temporary and not info.acl_checker(statement_catalog).has(found, CREATE):
-        raise sql_error("42501", f"permission denied for schema {schema}", position=name.pos)
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for schema {schema}", position=name.pos
+        )
     return found.id
 
 
@@ -414,7 +429,7 @@ class Scope:
     def add_table(self, alias: str, names: list[str], cols: Sequence[Expr]) -> None:
         """Add the columns of a FROM item under one alias."""
         if alias and alias in self.tables:
-            raise sql_error("42712", f'table name "{alias}" specified more than once')
+            raise sql_error(SqlState.DUPLICATE_ALIAS, f'table name "{alias}" specified more than once')
         self.tables.append(alias)
         for name, col in zip(names, cols, strict=True):
             self.columns.append(ScopeColumn(name, alias, col))
@@ -439,7 +454,9 @@ class Scope:
             if table and table in self.tables:
                 schemas = self.schemas.get(table), other.schemas.get(table)
                 if not all(schemas) or schemas[0] == schemas[1] or f"{schemas[1]}.{table}" in self.tables:
-                    raise sql_error("42712", f'table name "{table}" specified more than once')
+                    raise sql_error(
+                        SqlState.DUPLICATE_ALIAS, f'table name "{table}" specified more than once'
+                    )
                 other = other.with_table_named(table, f"{schemas[1]}.{table}")
         self.tables += other.tables
         self.plans |= other.plans
@@ -463,7 +480,7 @@ class Scope:
         if qualifier[1:]:
             return key if (key := f"{qualifier[-2]}.{table}") in self.schemas else table
         if any(key == f"{schema}.{table}" for key, schema in self.schemas.items()):
-            raise sql_error("42P09", f'table reference "{table}" is ambiguous')
+            raise sql_error(SqlState.AMBIGUOUS_ALIAS, f'table reference "{table}" is ambiguous')
         return table
 
     def lookup(self, parts: tuple[str, ...]) -> list[ScopeColumn]:

@@ -15,6 +15,7 @@ from txndb.sql.binder.scope import BindContext, BindsExprs, Scope, Subquery
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, SubqueryFailure, columns_of, transform
 from txndb.sql.plan.logical import Apply, Logical, Project, ValuesRows, is_volatile_plan
+from txndb.sqlstate import SqlState
 
 CHAIN_MAX: Final = 128
 GROUP_MAX: Final = 40
@@ -129,7 +130,7 @@ def outer_aggregate(
         return None
     if below.host is None:
         message = "aggregate functions are not allowed in FROM clause of their own query level"
-        raise sql_error("42803", message, position=node.pos)
+        raise sql_error(SqlState.GROUPING_ERROR, message, position=node.pos)
     value = below.host.bind(node)
     column = probe.st.new_col(value.type, node.name[-1])
     below.host.for_subqueries[column] = value

@@ -22,6 +22,7 @@ from txndb.sql.plan.expr import Call, Const, Expr, Subscript
 from txndb.sql.types.core import CHAR_INTERNAL, HSTORE, INT4, JSONB, NAME, TEXT, SqlType, element_of
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
+from txndb.sqlstate import SqlState
 
 Place = ast.Subscript | ast.Slice
 
@@ -40,9 +41,11 @@ def _index(binder: BindsExprs, node: ast.Expr) -> Expr:
     try:
         return coerce(binder.st, bound, INT4, "a", position=node.pos)
     except Exception as error:
-        if getattr(error, "code", "") != "42804":
+        if getattr(error, "code", "") != SqlState.DATATYPE_MISMATCH:
             raise
-        raise sql_error("42804", "array subscript must have type integer", position=node.pos) from None
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, "array subscript must have type integer", position=node.pos
+        ) from None
 
 
 def _sliced(binder: BindsExprs, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
@@ -63,11 +66,13 @@ def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
     keys = []
     for place in places:
         if isinstance(place, ast.Slice):
-            raise sql_error("0A000", "jsonb subscript does not support slices", position=place.pos)
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, "jsonb subscript does not support slices", position=place.pos
+            )
         bound = binder.bind(place.index)
         if bound.type.category not in "SXN":
             raise sql_error(
-                "42804",
+                SqlState.DATATYPE_MISMATCH,
                 f"subscript type {type_display(bound.type)} is not supported",
                 hint="jsonb subscript must be coercible to either integer or text.",
                 position=place.index.pos,
@@ -79,7 +84,9 @@ def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
 def _hstore_key(binder: BindsExprs, places: list[Place]) -> Expr:
     place = places[0]
     if len(places) > 1 or isinstance(place, ast.Slice):
-        raise sql_error("0A000", "hstore allows only one subscript", position=place.pos)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "hstore allows only one subscript", position=place.pos
+        )
     return coerce(binder.st, binder.bind(place.index), TEXT, "a", position=place.index.pos)
 
 
@@ -118,7 +125,7 @@ def _byte_of_name(name: str, at: int) -> str | None:
 
 def _no_subscripts(type_: SqlType, position: int) -> Exception:
     return sql_error(
-        "42804",
+        SqlState.DATATYPE_MISMATCH,
         f"cannot subscript type {type_display(type_)} because it does not support subscripting",
         position=position,
     )
@@ -175,7 +182,7 @@ def with_part(binder: BindsExprs, target: ast.Expr, old: Expr, value: Callable[[
             message = (
                 f'cannot assign to field "{step.field}" because type {whole.type} is not a composite type'
             )
-            raise sql_error("42804", message, position=step.pos)
+            raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=step.pos)
         if resolver := binder.st.resolving(step):
             resolver.row_types[step.pos] = whole.type
         at, type_ = place_of_field(binder.st, whole.type, step.field, step.pos)

@@ -27,6 +27,7 @@ from txndb.sql.plan.expr import Call, Expr, SetCall
 from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
 from txndb.sql.types.core import INT8, RECORD, TEXT, SqlType, row_type
 from txndb.sql.types.nested.records import Record, field_types
+from txndb.sqlstate import SqlState
 
 
 class _Rows(NamedTuple):
@@ -121,11 +122,13 @@ def _of_user(
         return None
     if getattr(exprs.st.catalog.by_id(called_id(value)), "aggregate", None):
         raise sql_error(
-            "42803", "aggregate functions are not allowed in functions in FROM", position=call.pos
+            SqlState.GROUPING_ERROR,
+            "aggregate functions are not allowed in functions in FROM",
+            position=call.pos,
         )
     if value.type == RECORD:
         message = 'a column definition list is required for functions returning "record"'
-        raise sql_error("42601", message, position=call.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, position=call.pos)
     routine = getattr(value.args[0] if isinstance(value, SetCall) else value, "fn", None)
     function = exprs.st.catalog.by_id(routine.function_id) if isinstance(routine, RoutineCall) else None
     outputs = [argument.name for argument in function.outputs] if isinstance(function, FunctionDesc) else []
@@ -146,10 +149,12 @@ def _one_row(value: Expr, name: str) -> _Rows:
 
 def _needs_no_definitions(item: ast.FunctionRef) -> SqlError:
     message = 'a column definition list is only allowed for functions returning "record"'
-    return sql_error("42601", message, position=item.definitions[0].pos)
+    return sql_error(SqlState.SYNTAX_ERROR, message, position=item.definitions[0].pos)
 
 
 def _as_defined(defined: SqlType, row: Record) -> Record:
     if [type_.oid for type_ in field_types(row)] != [type_.oid for _, type_ in defined.fields]:
-        raise sql_error("42804", "function return row and query-specified return row do not match")
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, "function return row and query-specified return row do not match"
+        )
     return row

@@ -44,6 +44,7 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Col, Const, Expr
 from txndb.sql.plan.logical import Barrier, Filter, Logical, Project
 from txndb.sql.types.core import INT4
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 
@@ -125,7 +126,11 @@ class DmlTarget:
 
     def _refused(self, view: ViewDesc) -> SqlError:
         hint = f"Provide an INSTEAD OF {self._event} trigger."
-        return sql_error("55000", f'cannot {_VERBS[self._event]} view "{view.name}"', hint=hint)
+        return sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'cannot {_VERBS[self._event]} view "{view.name}"',
+            hint=hint,
+        )
 
     def _only_relation(self, view: ViewDesc) -> ast.TableRef:
         found = simple_source(self._st, query_of_view(self._st, view))

@@ -22,6 +22,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.plan.expr import Expr, Param
 from txndb.sql.types.core import RECORD
+from txndb.sqlstate import SqlState
 
 Slots = Mapping[tuple[str, ...], int]
 """The slot for each name of a variable: unqualified, and qualified by its block's label or routine's name."""
@@ -48,19 +49,21 @@ class Variables(msgspec.Struct, frozen=True):
             try:
                 named = column()
             except SqlError as error:
-                if error.code not in ("42703", "42P01"):
+                if error.code not in (SqlState.UNDEFINED_COLUMN, SqlState.UNDEFINED_TABLE):
                     raise
             else:
                 if self.conflict == "use_column" or _lacks(st, value, fields):
                     return named
                 detail = "It could refer to either a PL/pgSQL variable or a table column."
                 message = f'column reference "{".".join(node.parts)}" is ambiguous'
-                raise sql_error("42702", message, detail=detail, position=node.pos)
+                raise sql_error(SqlState.AMBIGUOUS_COLUMN, message, detail=detail, position=node.pos)
         if fields and value.type == RECORD:
             raise not_assigned(node.parts[-2])
         if _lacks(st, value, fields):
             raise sql_error(
-                "42703", f'record "{node.parts[-2]}" has no field "{fields[0]}"', position=node.pos
+                SqlState.UNDEFINED_COLUMN,
+                f'record "{node.parts[-2]}" has no field "{fields[0]}"',
+                position=node.pos,
             )
         if (resolver := st.resolving(node)) and isinstance(value, Param):
             stored = Node("parameter", (value.index + 1,))
@@ -143,7 +146,7 @@ def _lacks(st: BindContext, row: Expr, fields: tuple[str, ...]) -> bool:
 
 def not_assigned(name: str) -> SqlError:
     """Return the error for reading a field of a record variable that has not been assigned."""
-    return sql_error("55000", f'record "{name}" is not assigned yet')
+    return sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'record "{name}" is not assigned yet')
 
 
 def argument_slots(function: str, arguments: Sequence[ArgumentDesc]) -> dict[tuple[str, ...], int]:

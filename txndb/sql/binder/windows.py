@@ -39,6 +39,7 @@ from txndb.sql.types.core import (
     UNKNOWN,
     SqlType,
 )
+from txndb.sqlstate import SqlState
 
 Windows = dict[str, ast.WindowSpec]
 """The named windows of a SELECT, each merged with the window that it builds on."""
@@ -49,7 +50,9 @@ def named_windows(items: Sequence[ast.NamedWindow]) -> Windows:
     windows: Windows = {}
     for item in items:
         if item.name in windows:
-            raise sql_error("42P20", f'window "{item.name}" is already defined', position=item.spec.pos)
+            raise sql_error(
+                SqlState.WINDOWING_ERROR, f'window "{item.name}" is already defined', position=item.spec.pos
+            )
         windows[item.name] = _whole(windows, item.spec)
     return windows
 
@@ -60,18 +63,20 @@ def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
         return spec
     base = windows.get(spec.base)
     if base is None:
-        raise sql_error("42704", f'window "{spec.base}" does not exist', position=spec.pos)
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'window "{spec.base}" does not exist', position=spec.pos)
     if spec.named:
         return base
     for given, clause in ((spec.partition_by, "PARTITION BY"), (spec.order_by and base.order_by, "ORDER BY")):
         if given:
             raise sql_error(
-                "42P20", f'cannot override {clause} clause of window "{spec.base}"', position=spec.pos
+                SqlState.WINDOWING_ERROR,
+                f'cannot override {clause} clause of window "{spec.base}"',
+                position=spec.pos,
             )
     if base.frame is not None:
         bare = not spec.order_by and spec.frame is None
         raise sql_error(
-            "42P20",
+            SqlState.WINDOWING_ERROR,
             f'cannot copy window "{spec.base}" because it has a frame clause',
             hint="Omit the parentheses in this OVER clause." if bare else "",
             position=spec.pos,
@@ -88,7 +93,7 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
     aggregate = fns.is_aggregate(name) and name not in WINDOW_FUNCTIONS
     if not aggregate and name not in WINDOW_FUNCTIONS:
         message = f"OVER specified, but {name} is not a window function nor an aggregate function"
-        raise sql_error("42809", message, position=node.pos)
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, position=node.pos)
     if node.distinct or node.order_by:
         what = "DISTINCT is not implemented for window functions"
         if not node.distinct:
@@ -116,11 +121,15 @@ def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> t
     found = next((one for one in WINDOW_FUNCTIONS[name] if len(one.args) == len(args)), None)
     if found is None:
         names = ", ".join(type_display(arg.type) for arg in args)
-        raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
+        raise sql_error(
+            SqlState.UNDEFINED_FUNCTION, f"function {name}({names}) does not exist", position=position
+        )
     if len(args) == 3:  # the value and its default
         args[0], args[2] = unify(st, [args[0], args[2]], name)
     elif found.result.category == "P" and args[0].type.oid == UNKNOWN.oid:
-        raise sql_error("42804", "could not determine polymorphic type because input has type unknown")
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, "could not determine polymorphic type because input has type unknown"
+        )
     pairs = zip(args, found.arg_types, strict=True)
     args = [arg if type_.category == "P" else coerce(st, arg, type_, "i") for arg, type_ in pairs]
     return args[0].type if found.result.category == "P" else found.result, args
@@ -132,9 +141,13 @@ def _frame(binder: BindsExprs, spec: ast.WindowSpec, order: tuple[tuple[Expr, bo
         return Frame()
     start, end = frame.start, frame.end or ast.FrameBound("CURRENT", pos=frame.pos)
     if problem := _misplaced(start, end):
-        raise sql_error("42P20", problem, position=start.pos if "cannot be" in problem else end.pos)
+        raise sql_error(
+            SqlState.WINDOWING_ERROR, problem, position=start.pos if "cannot be" in problem else end.pos
+        )
     if frame.mode == "GROUPS" and not order:
-        raise sql_error("42P20", "GROUPS mode requires an ORDER BY clause", position=position)
+        raise sql_error(
+            SqlState.WINDOWING_ERROR, "GROUPS mode requires an ORDER BY clause", position=position
+        )
     bounds = [
         _offset(binder, frame.mode, bound, order, position, first=bound is start) for bound in (start, end)
     ]
@@ -182,12 +195,16 @@ def _offset(
     known = len(binder.applies)
     offset = inlined(binder.st, binder.applies, binder.bind(bound.offset), known)
     if columns_of(offset):
-        raise sql_error("42P10", f"argument of {mode} must not contain variables", position=bound.offset.pos)
+        raise sql_error(
+            SqlState.INVALID_COLUMN_REFERENCE,
+            f"argument of {mode} must not contain variables",
+            position=bound.offset.pos,
+        )
     if mode != "RANGE":
         return coerce(binder.st, offset, INT8, "i", position=bound.offset.pos), None
     if len(order) != 1:
         message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column"
-        raise sql_error("42P20", message, position=position)
+        raise sql_error(SqlState.WINDOWING_ERROR, message, position=position)
     key, descending, _ = order[0]
     value = _measured(binder.st, key)
     if value is None:

@@ -27,6 +27,7 @@ from txndb.sql.catalog.definitions import Definition, decode_definition, encode_
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
+from txndb.sqlstate import SqlState
 
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
@@ -374,7 +375,11 @@ def is_rowid(column: ColumnDesc) -> bool:
 
 
 def undefined_column(relation: str, name: str, position: int = 0) -> SqlError:
-    return sql_error("42703", f'column "{name}" of relation "{relation}" does not exist', position=position)
+    return sql_error(
+        SqlState.UNDEFINED_COLUMN,
+        f'column "{name}" of relation "{relation}" does not exist',
+        position=position,
+    )
 
 
 ALWAYS_NULL: Final = Definition(node("literal", "null", None))

@@ -49,6 +49,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.textio import text_parser
+from txndb.sqlstate import SqlState
 
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
 _SIGNATURE = re.compile(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
@@ -65,7 +66,7 @@ def split_name(text: str) -> list[str]:
     while True:
         found = _PART.match(text, at)
         if found is None:
-            raise sql_error("42602", "invalid name syntax")
+            raise sql_error(SqlState.INVALID_NAME, "invalid name syntax")
         parts.append(fold(found[2]) if found[1] is None else truncate_identifier(found[1].replace('""', '"')))
         at = found.end()
         if not found[3]:
@@ -75,7 +76,7 @@ def split_name(text: str) -> list[str]:
 def _unqualified(text: str) -> str:
     name, *more = split_name(text)
     if more:
-        raise sql_error("42602", "invalid name syntax")
+        raise sql_error(SqlState.INVALID_NAME, "invalid name syntax")
     return name
 
 
@@ -83,7 +84,10 @@ def split_signature(text: str) -> tuple[str, list[str]]:
     """Split `name(type, …)` into the name and the names of the types, which may have modifiers and quotes."""
     found = _SIGNATURE.fullmatch(text)
     if found is None:
-        raise sql_error("22P02", f"expected a {'right' if '(' in text else 'left'} parenthesis")
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION,
+            f"expected a {'right' if '(' in text else 'left'} parenthesis",
+        )
     types, depth = [""], 0
     for piece in re.findall(r'"[^"]*"|.', found[2], re.DOTALL):
         depth += (piece in ("(", "[")) - (piece in (")", "]"))
@@ -92,7 +96,7 @@ def split_signature(text: str) -> tuple[str, list[str]]:
         else:
             types[-1] += piece
     if found[2].strip() and not types[-1].strip():
-        raise sql_error("22P02", "expected a type name")
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, "expected a type name")
     return found[1], types if found[2].strip() else []
 
 
@@ -151,7 +155,9 @@ class CatalogNames:
 
     def oid_of(self, kind: str, name: str) -> int:
         if len(name) > NAME_CHARACTERS_MAX:
-            raise sql_error("42622", f"the input of {kind} has at most {NAME_CHARACTERS_MAX} characters")
+            raise sql_error(
+                SqlState.NAME_TOO_LONG, f"the input of {kind} has at most {NAME_CHARACTERS_MAX} characters"
+            )
         if name.isascii() and name.isdigit():
             return int(text_parser(OID)(name, DEFAULT_CONTEXT))
         if name == "-":
@@ -168,16 +174,16 @@ class CatalogNames:
             case "regrole":
                 role = self.context.catalog.role(_unqualified(name))
                 if role is None:
-                    raise sql_error("42704", f'role "{name}" does not exist')
+                    raise sql_error(SqlState.UNDEFINED_OBJECT, f'role "{name}" does not exist')
                 return role.id
             case "regproc" | "regprocedure" if stored := self._functions(name, typed=kind == "regprocedure"):
                 if len(stored) > 1 and kind == "regproc":
-                    raise sql_error("42725", f'more than one function named "{name}"')
+                    raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'more than one function named "{name}"')
                 return stored[0].id
         source = self.context.virtual.names
         if source is not None:
             return int(source.oid_of(self.context, kind, name))
-        raise sql_error("42883", f'function "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, f'function "{name}" does not exist')
 
     def _functions(self, text: str, *, typed: bool) -> list[FunctionDesc]:
         """Find the user-defined functions of a name, which with `typed` is followed by the argument types."""
@@ -204,14 +210,16 @@ class CatalogNames:
             if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, element))):
                 return oid + 1
             if not names_member_type(context, parts):
-                raise sql_error("42704", f'type "{".".join(parts)}{"[]" * array}" does not exist')
+                raise sql_error(
+                    SqlState.UNDEFINED_OBJECT, f'type "{".".join(parts)}{"[]" * array}" does not exist'
+                )
         for schema in (
             schemas_before(context, extension, context.info.search_path) if extension and not schemas else ()
         ):
             if oid := _user_type_oid(context, (schema, element)):
                 return oid + (array or element != name)
         if extension and extension in unlisted_extensions(context.catalog, context.info.database_id):
-            raise sql_error("42704", f'type "{name}" does not exist')
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{name}" does not exist')
         modifiers = [
             one.value
             for one in written.modifiers
@@ -222,9 +230,14 @@ class CatalogNames:
     def _in_this_database(self, parts: Sequence[str]) -> Sequence[str]:
         """Return a qualified name without its database. Raise 3F000 if its schema does not exist."""
         if len(parts) > 3:
-            raise sql_error("42601", f"improper qualified name (too many dotted names): {'.'.join(parts)}")
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f"improper qualified name (too many dotted names): {'.'.join(parts)}"
+            )
         if len(parts) == 3 and parts[0] != self.context.info.database:
-            raise sql_error("0A000", f"cross-database references are not implemented: {'.'.join(parts)}")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                f"cross-database references are not implemented: {'.'.join(parts)}",
+            )
         if len(parts) > 1 and parts[-2] not in ("pg_temp", INTERNAL):
             self._schema(parts[-2])
         return parts[-2:]
@@ -238,7 +251,7 @@ class CatalogNames:
         for schema in context.catalog.schemas_named(here, given or context.info.search_path):
             if own := context.catalog.collation(here, name, schema.id):
                 return own.id
-        raise sql_error("42704", f'collation "{name}" for encoding "UTF8" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'collation "{name}" for encoding "UTF8" does not exist')
 
     def _collation_name(self, oid: int) -> str | None:
         names = collation_name(self.context.catalog, oid)
@@ -259,7 +272,10 @@ class CatalogNames:
         for known in found.labels if found is not None else ():
             if known.name == label:
                 return known.number
-        raise sql_error("22P02", f'invalid input value for enum {format_type(oid)}: "{label}"')
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION,
+            f'invalid input value for enum {format_type(oid)}: "{label}"',
+        )
 
     def enum_numbers(self, oid: int) -> list[int]:
         """All values of an enumerated type, in order."""
@@ -271,7 +287,7 @@ class CatalogNames:
         for known in found.labels if found is not None else ():
             if known.number == number:
                 return known.name
-        raise sql_error("XX000", f"invalid internal value for enum: {number}")
+        raise sql_error(SqlState.INTERNAL_ERROR, f"invalid internal value for enum: {number}")
 
     def _schema(self, name: str) -> int:
         fixed = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}.get(name)
@@ -279,7 +295,7 @@ class CatalogNames:
             return fixed
         found = self.context.catalog.schema(name, self.context.info.database_id)
         if found is None:
-            raise sql_error("3F000", f'schema "{name}" does not exist')
+            raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{name}" does not exist')
         return found.id
 
     def _relation(self, text: str) -> int:
@@ -302,7 +318,7 @@ class CatalogNames:
                 return index[1].id
         if (member := member_relation(context, parts)) is not None:
             return member.oid
-        raise sql_error("42P01", f'relation "{text}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{text}" does not exist')
 
     def name_of(self, kind: str, oid: int) -> str | None:
         """Return the name of an oid, or None. This adds nothing to the read set (rule D10)."""

@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.types.encodings import find_encoding
+from txndb.sqlstate import SqlState
 
 _NUMBER: Final = re.compile(
     r"\s*+([-+]?(?:0[xX][0-9a-fA-F]++|(?:\d++(?>\.\d*+)?+|\.\d++)(?:[eE][-+]?\d++)?))\s*+([A-Za-z]*+)\s*+",
@@ -53,13 +54,19 @@ class Parameter(msgspec.Struct, frozen=True):
         return [one for one in self.values if "=" not in one and self.type == "enum"]
 
     def invalid(self, text: str, hint: str = "") -> SqlError:
-        return sql_error("22023", f'invalid value for parameter "{self.name}": "{text}"', hint=hint)
+        return sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f'invalid value for parameter "{self.name}": "{text}"',
+            hint=hint,
+        )
 
     def parse(self, text: str) -> str:
         """Return the normal form of a value, which for a number is in the base unit. Raise 22023 if it is invalid."""
         if self.type == "bool":
             if boolean(text) is None:
-                raise sql_error("22023", f'parameter "{self.name}" requires a Boolean value')
+                raise sql_error(
+                    SqlState.INVALID_PARAMETER_VALUE, f'parameter "{self.name}" requires a Boolean value'
+                )
             return _BOOLEANS[text.lower()]
         if self.type != "enum":
             return text if self.type == "string" else self._parse_number(text)
@@ -88,7 +95,7 @@ class Parameter(msgspec.Struct, frozen=True):
         if not float(low) <= number <= float(high):
             amount = f"{normal} {self.unit}".rstrip()
             message = f'{amount} is outside the valid range for parameter "{self.name}" ({low} .. {high})'
-            raise sql_error("22023", message)
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
         return normal
 
     def show(self, value: str) -> str:

@@ -12,6 +12,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewD
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES, SqlType, format_type, type_by_oid, type_owner
+from txndb.sqlstate import SqlState
 
 Fields = tuple[tuple[str, SqlType], ...]
 
@@ -24,7 +25,7 @@ def attributes_of(catalog: Catalog, oid: int) -> list[ColumnDesc]:
     """The attributes of a composite type, or of the elements of an array of one."""
     owner = catalog.by_id(type_owner(oid))
     if not isinstance(owner, TableDesc | ViewDesc | TypeDesc):
-        raise sql_error("42704", f"type with OID {oid} does not exist")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
     return [column for column in owner.columns if not column.hidden]
 
 
@@ -45,7 +46,8 @@ def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> t
     attributes = attributes_of(catalog, oid)
     if type_owner(oid) in within:
         raise sql_error(
-            "42P16", f"composite type {format_type(oid - oid % 2)} cannot be made a member of itself"
+            SqlState.INVALID_TABLE_DEFINITION,
+            f"composite type {format_type(oid - oid % 2)} cannot be made a member of itself",
         )
     within = (*within, type_owner(oid))
     return tuple(

@@ -31,6 +31,7 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
@@ -112,7 +113,7 @@ async def read_version(view: ReadView) -> int:
     than the first version."""
     (data,) = await view.get([VERSION_KEY])
     if data is None:
-        raise sql_error("22023", "the database did not exist at that time")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "the database did not exist at that time")
     return decode_counter(data)
 
 

@@ -24,6 +24,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.text.strings import quote_literal
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 _COLUMNS: Final = (
@@ -79,13 +80,15 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
         session.notice("WARNING", error.code, f'backup "{name}" cannot be used: {error.message}')
     for name in archive.unfinished if node.verb != "BACKUP" else ():
         hint = "It is still running, or it failed, or an earlier release wrote it and the manifest was lost."
-        session.notice("WARNING", "58P01", f'backup "{name}" has no manifest', hint)
+        session.notice("WARNING", SqlState.UNDEFINED_FILE, f'backup "{name}" has no manifest', hint)
     if isinstance(found, int):
         return Result(node.verb, _JOB_COLUMNS, [(found,)])
     if node.verb != "BACKUP" and "details" not in dict(node.options):
         for cluster, some in groupby(found, key=lambda backup: backup.cluster):
             session.notice(
-                "NOTICE", "00000", f'the backups from "{next(some).name}" on are of cluster {cluster}'
+                "NOTICE",
+                SqlState.SUCCESSFUL_COMPLETION,
+                f'the backups from "{next(some).name}" on are of cluster {cluster}',
             )
     shown = columns(node)
     return Result(node.verb, shown, [_row(backup)[: len(shown)] for backup in found])
@@ -109,15 +112,20 @@ async def open_archive(session: Session, node: BackupStatement) -> Archive:
     for name, value in node.options:
         statements, valued = _OPTIONS.get(name, ((), False))
         if not f"{node.verb} {node.kind}".startswith(statements):
-            raise sql_error("42601", f'this statement has no option "{name}"')
+            raise sql_error(SqlState.SYNTAX_ERROR, f'this statement has no option "{name}"')
         if valued != bool(value):
-            raise sql_error("42601", f'option "{name}" {"needs a" if valued else "takes no"} value')
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f'option "{name}" {"needs a" if valued else "takes no"} value'
+            )
         if name == "detached" or (name in (PASSPHRASE_OPTION, KEY_OPTION) and node.verb == "BACKUP"):
             require_jobs(session, f'option "{name}"')
     if sum(name in (PASSPHRASE_OPTION, KEY_OPTION) for name, _ in node.options) > 1:
-        raise sql_error("42601", f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
+        raise sql_error(SqlState.SYNTAX_ERROR, f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
     if node.verb != "SHOW" and session.services.kv.version_in_use < Since.BACKUPS:
-        raise sql_error("0A000", f"{node.verb} needs all members of the cluster to run this release")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"{node.verb} needs all members of the cluster to run this release",
+        )
     keyring = Keyring.from_options(dict(node.options))
     progress = CopyProgress(node.verb.lower().replace("show", "verify"))
     return Archive(await session.services.admin.open_location(node.location), progress, keyring)
@@ -164,7 +172,9 @@ async def _restore(
     at = as_of_timestamp(session.services, session.env, node.as_of, params) if node.as_of else None
     last, options = await find_covering_backup(archive, at), dict(node.options)
     if last.cluster_version > session.services.kv.version_in_use:
-        raise sql_error("0A000", f"the backup needs cluster version {last.cluster_version}")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, f"the backup needs cluster version {last.cluster_version}"
+        )
     details = RestoreDetails(
         location=archive.location.address,
         marker=last.name + MANIFEST,

@@ -36,6 +36,7 @@ from txndb.sql.jobs.schedules import read_schedule
 from txndb.sql.session.block import reading
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
@@ -72,7 +73,7 @@ async def latest_backup(services: SqlServices, archive: Archive, details: Backup
     async for last in archive.intact(names[::-1]):
         if last.cluster != cluster and (details.is_incremental or not details.allow_other_cluster):
             raise sql_error(
-                "55000",
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
                 f"the latest backup in {address} is of cluster {last.cluster}, and this is cluster {cluster}",
                 hint="A new backup would be restored in its place. Choose another location, or take a full backup "
                 "WITH allow_other_cluster (txndb backup create --allow-other-cluster).",
@@ -80,14 +81,16 @@ async def latest_backup(services: SqlServices, archive: Archive, details: Backup
         if not details.is_incremental or await archive.is_restorable(last):
             return last
     if details.is_incremental:
-        raise sql_error("58030", f"no backup in {address} is intact", hint=_TAKE_FULL)
+        raise sql_error(SqlState.IO_ERROR, f"no backup in {address} is intact", hint=_TAKE_FULL)
     return None
 
 
 def check_same_target(archive: Archive, last: Manifest | None, target: TargetNames) -> None:
     if last is not None and last.target.text != target.text:
         message = f"{archive.location.address} has backups of {last.target.text}, not of {target.text}"
-        raise sql_error("55000", message, hint="Give each target a location of its own.")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, hint="Give each target a location of its own."
+        )
 
 
 async def _make_plan(
@@ -294,7 +297,7 @@ class _BackupRun:
         try:
             await write
         except TxndbError as error:
-            if error.code != "53100":
+            if error.code != SqlState.DISK_FULL:
                 raise
             message = "the disk is full: old versions are not held for the next increment"
             self._session.notice("WARNING", error.code, message)

@@ -13,6 +13,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import check_described_columns
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 
 
 async def run_routine(
@@ -36,7 +37,7 @@ async def run_routine(
             if isinstance(reported, RetryError) and call_stack.commits != commits:
                 # 40001 would claim that nothing happened, and clients would run the whole call again.
                 message = "a procedure lost a transaction after it had committed others"
-                raise sql_error("40000", message, detail=reported.message) from None
+                raise sql_error(SqlState.TRANSACTION_ROLLBACK, message, detail=reported.message) from None
             raise reported from None
         finally:
             await transactions.drop_implicit()

@@ -11,6 +11,7 @@ from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 
 
 async def configure_zone(
@@ -20,19 +21,19 @@ async def configure_zone(
     _before_change(session, block, "CONFIGURE ZONE")
     options, table_id = dict(node.options), 0
     if len(options) < len(node.options):
-        raise sql_error("42601", "conflicting or redundant options", position=node.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=node.pos)
     if node.table is not None:
         with reading(session.services, block) as used:
             catalog = await used.tracking_catalog()
         try:
             table_id = find_table(catalog, session.context.info, node.table).id
         except SqlError as error:
-            if not node.if_exists or error.code != "42P01":
+            if not node.if_exists or error.code != SqlState.UNDEFINED_TABLE:
                 raise
-            session.notice("NOTICE", "00000", f"{error.message}, skipping")
+            session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, f"{error.message}, skipping")
             return Result("CONFIGURE ZONE")
     if warning := await session.services.admin.control.configure_zone(table_id, options):
-        session.notice("WARNING", "01000", warning)
+        session.notice("WARNING", SqlState.WARNING, warning)
     return Result("CONFIGURE ZONE")
 
 
@@ -68,6 +69,12 @@ async def alter_node(session: Session, node: AlterNode, _s: Source, _p: Any, blo
 def _before_change(session: Session, block: Block | None, what: str) -> None:
     """Check that a change is allowed. A transaction block is accepted, since migrations and most drivers use one."""
     if block.read_only if block is not None and block.explicit else session.context.reads_only:
-        raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+        raise sql_error(
+            SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
+        )
     if block is not None and block.explicit:
-        session.notice("NOTICE", "00000", f"{what} takes effect at once, and a rollback does not undo it")
+        session.notice(
+            "NOTICE",
+            SqlState.SUCCESSFUL_COMPLETION,
+            f"{what} takes effect at once, and a rollback does not undo it",
+        )

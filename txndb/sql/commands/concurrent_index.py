@@ -22,6 +22,7 @@ from txndb.sql.plan.physical import Plan
 from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 
 STEP_ROWS: Final = 1024
 STEP_WAIT_US: Final = 50_000
@@ -157,7 +158,8 @@ class ConcurrentIndexBuild:
         index = next((one for one in indexes if one.id == self._progress.index_id), None)
         if index is None or not isinstance(table, TableDesc):
             raise sql_error(
-                "55000", "the index was dropped, or its table rewritten, while it was being built"
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "the index was dropped, or its table rewritten, while it was being built",
             )
         if index.valid:
             raise _AlreadyBuiltError

@@ -14,6 +14,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 
 
 async def set_constraints(
@@ -21,7 +22,11 @@ async def set_constraints(
 ) -> Result:
     """Run SET CONSTRAINTS. Constraints that become immediate are checked at once."""
     if block is None:
-        session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
+        session.notice(
+            "WARNING",
+            SqlState.NO_ACTIVE_SQL_TRANSACTION,
+            "SET CONSTRAINTS can only be used in transaction blocks",
+        )
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
         found = [
@@ -50,15 +55,15 @@ def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> lis
         schema = catalog.schema(schema_name, info.database_id)
         if schema is None:
             if name.schema is not None:
-                raise sql_error("3F000", f'schema "{name.schema}" does not exist')
+                raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.schema}" does not exist')
             continue
         tables = [table for table in everything if table.schema_id == schema.id]
         found = [one for table in tables for one in _constraints(table) if one[0] == name.name]
         if deferred and any(not deferral for _, _, deferral in found):
-            raise sql_error("42809", f'constraint "{name.name}" is not deferrable')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'constraint "{name.name}" is not deferrable')
         if found:
             return _with_clones(everything, [one for _, one, deferral in found if deferral])
-    raise sql_error("42704", f'constraint "{name}" does not exist')
+    raise sql_error(SqlState.UNDEFINED_OBJECT, f'constraint "{name}" does not exist')
 
 
 def _with_clones(tables: list[TableDesc], ids: list[int]) -> list[int]:

@@ -51,6 +51,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import display_name
 from txndb.sql.session.statement_kinds import runs_alone
+from txndb.sqlstate import SqlState
 
 Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Coroutine[Any, Any, Result]]
 
@@ -73,9 +74,11 @@ class UtilityStatements:
         writing = isinstance(node, _WRITING) and not (isinstance(node, ast.Copy) and node.direction == "TO")
         if writing and block is None and session.context.reads_only:
             what = STATEMENTS[type(node)].name if type(node) in STATEMENTS else "COPY FROM"
-            raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+            raise sql_error(
+                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
+            )
         if block is not None and (what := runs_alone(node)):
-            raise sql_error("25001", f"{what} cannot run inside a transaction block")
+            raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, f"{what} cannot run inside a transaction block")
         if writing and block is not None:
             await session.runner.materialize(block)
         try:
@@ -89,9 +92,9 @@ class UtilityStatements:
             ):
                 error.position = 0  # PostgreSQL gives none here
             located = isinstance(node, ast.CreateTable) and error.message.startswith(_ERRORS_AT_TABLE_NAME)
-            if error.code == "42501" and writing and not located:
+            if error.code == SqlState.INSUFFICIENT_PRIVILEGE and writing and not located:
                 error.position = 0
-            if isinstance(node, ast.SetParameter) and error.code == "0A000":
+            if isinstance(node, ast.SetParameter) and error.code == SqlState.FEATURE_NOT_SUPPORTED:
                 error.position = node.pos
             raise
 
@@ -204,16 +207,29 @@ _WRITING = (ast.AlterSettings, ast.Copy, *STATEMENTS)
 """These statements may write in the open transaction, whose cursors and portals must not see those writes."""
 _ERRORS_AT_TABLE_NAME = ("permission denied for schema", "permission denied to create temporary")
 """These permission errors of CREATE TABLE are reported at the position of the table's name."""
-_NAMES = frozenset(("42P01", "42809", "42501", "42703", "42701", "3F000"))
+_NAMES = frozenset(
+    (
+        SqlState.UNDEFINED_TABLE,
+        SqlState.WRONG_OBJECT_TYPE,
+        SqlState.INSUFFICIENT_PRIVILEGE,
+        SqlState.UNDEFINED_COLUMN,
+        SqlState.DUPLICATE_COLUMN,
+        SqlState.INVALID_SCHEMA_NAME,
+    )
+)
 _ERRORS_WITHOUT_POSITION: dict[type, frozenset[str]] = {
-    ast.CreateDomain: frozenset(("42601", "42703", "42704")),
-    ast.CreateIndex: _NAMES - {"42703"},
+    ast.CreateDomain: frozenset(
+        (SqlState.SYNTAX_ERROR, SqlState.UNDEFINED_COLUMN, SqlState.UNDEFINED_OBJECT)
+    ),
+    ast.CreateIndex: _NAMES - {SqlState.UNDEFINED_COLUMN},
     ast.Reindex: _NAMES,
     ast.Drop: _NAMES,
     ast.Truncate: _NAMES,
     ast.Vacuum: _NAMES,
     ast.Analyze: _NAMES,
     ast.Copy: _NAMES,
-    ast.AlterTable: frozenset(("42P16", "42501", "3F000")),
+    ast.AlterTable: frozenset(
+        (SqlState.INVALID_TABLE_DEFINITION, SqlState.INSUFFICIENT_PRIVILEGE, SqlState.INVALID_SCHEMA_NAME)
+    ),
 }
 """The SQLSTATEs that are reported without a position, by statement type."""

@@ -36,6 +36,7 @@ from txndb.sql.session.runner import inner_source
 from txndb.sql.session.session import Session
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.session.statement_stats import TEXT_CHARS
+from txndb.sqlstate import SqlState
 from txndb.txn.tracing import STATEMENT, TRACED, Span, StatementTrace
 
 _COLUMN_OIDS: Final = {"text": TEXT_OID, "yaml": TEXT_OID, "json": 114, "xml": TEXT_OID}
@@ -57,15 +58,17 @@ def _options(node: ast.Explain) -> Options:
     check_options("EXPLAIN", node.options, _SWITCHES | {"format"})
     for option in node.options:
         if option.name == "format" and option.value is None:
-            raise sql_error("42601", "format requires a parameter")
+            raise sql_error(SqlState.SYNTAX_ERROR, "format requires a parameter")
         if option.name == "format" and option.value not in _COLUMN_OIDS:
             message = f'unrecognized value for EXPLAIN option "format": "{option.value}"'
-            raise sql_error("22023", message, position=option.pos)
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, position=option.pos)
     given = {one.name: bool(boolean(one.value or "on")) for one in node.options if one.name in _SWITCHES}
     analyze = given.get("analyze", False)
     for name in ("wal", "timing", "trace"):
         if given.get(name) and not analyze:
-            raise sql_error("22023", f"EXPLAIN option {name.upper()} requires ANALYZE")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f"EXPLAIN option {name.upper()} requires ANALYZE"
+            )
     on = (dict.fromkeys(_SWITCHES, False) | {"costs": True, "timing": analyze, "summary": analyze}) | given
     style = Style(on["costs"], on["verbose"], on["timing"])
     return Options(_format_of(node), style, analyze, on["settings"], on["summary"], on["trace"])

@@ -47,6 +47,7 @@ from txndb.sql.jobs.records import (
 )
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 from txndb.versions import Since
@@ -131,7 +132,7 @@ async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
                 services.kv, claim.id, Status.CANCELED, services.wall_us(), reason.message
             )
             if record is not None and record.status is Status.SUCCEEDED:
-                session.notice("WARNING", "01000", f"job {claim.id} has already succeeded")
+                session.notice("WARNING", SqlState.WARNING, f"job {claim.id} has already succeeded")
 
         await _record_end(session, claim, cancel)
         raise
@@ -202,7 +203,7 @@ async def _record_end(session: Session, claim: Claim, write: Callable[[], Awaita
     await asyncio.wait([task], timeout=RECORDING_S)
     if not task.done() or task.cancelled():
         message = f"the end of job {claim.id} is not recorded yet, so another node may still finish the job"
-        session.notice("WARNING", "01000", message, f"SHOW JOB {claim.id} shows its status.")
+        session.notice("WARNING", SqlState.WARNING, message, f"SHOW JOB {claim.id} shows its status.")
     elif not task.result():
         raise ClaimLostError
 

@@ -18,6 +18,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import SqlType
+from txndb.sqlstate import SqlState
 
 _STATUS_AFTER: Final = {"CANCEL": Status.CANCELED, "PAUSE": Status.PAUSED, "RESUME": Status.RUNNING}
 
@@ -32,12 +33,18 @@ SHOW_JOBS_COLUMNS: Final = result_columns(JOB_COLUMNS)
 def require_jobs(session: Session, what: str) -> None:
     if not has_jobs(session.services):
         hint = "See txndb_cluster_version in /metrics."
-        raise sql_error("0A000", f"{what} needs all members of the cluster to run this release", hint=hint)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"{what} needs all members of the cluster to run this release",
+            hint=hint,
+        )
 
 
 def require_writable(session: Session, what: str) -> None:
     if session.context.reads_only:
-        raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+        raise sql_error(
+            SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
+        )
 
 
 async def _checker(session: Session, block: Block | None) -> AclChecker:
@@ -50,7 +57,7 @@ def _may_see(may: AclChecker, job: JobRecord) -> bool:
 
 
 def _no_such_job(job_id: int) -> SqlError:
-    return sql_error("42704", f"job {job_id} does not exist")
+    return sql_error(SqlState.UNDEFINED_OBJECT, f"job {job_id} does not exist")
 
 
 async def _find_job(session: Session, job_id: int) -> JobRecord:
@@ -69,7 +76,7 @@ async def show_jobs(session: Session, node: ShowJobs, _s: Source, _p: Any, block
     else:
         job = await _find_job(session, node.job_id)
         if not _may_see(may, job):
-            raise sql_error("42501", f"permission denied for job {job.id}")
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
         jobs = [(node.when_complete and await wait_for_job(services, job.id)) or job]
     rows = [job_row(job, services.wall_us()) for job in jobs]
     return Result(f"SHOW {len(rows)}", SHOW_JOBS_COLUMNS, rows)
@@ -84,12 +91,15 @@ async def control_job(
     if job.type is not JobType.SCHEMA_CHANGE:
         may.must_be_superuser("control a backup or a restore")
     if not may.acts_for(job.owner.role_id):
-        raise sql_error("42501", f"permission denied for job {job.id}")
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
     changed = await set_status(services.kv, job.id, status, services.wall_us(), "job canceled by user")
     if changed is None:
         raise _no_such_job(job.id)
     if changed.status is not status:
-        raise sql_error("55000", f"job {job.id} has already ended, with the status {changed.status}")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f"job {job.id} has already ended, with the status {changed.status}",
+        )
     if status is Status.RUNNING:
         services.jobs.poll_soon()
     elif (claim := services.jobs.claims.get(job.id)) is not None:

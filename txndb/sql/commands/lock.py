@@ -29,6 +29,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.versions import Since
 
@@ -40,7 +41,9 @@ async def lock_tables(
     session: Session, node: ast.LockTables, _s: Source, _p: Any, block: Block | None
 ) -> Result:
     if block is None:
-        raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
+        raise sql_error(
+            SqlState.NO_ACTIVE_SQL_TRANSACTION, "LOCK TABLE can only be used in transaction blocks"
+        )
     context = session.context
     st = BindContext(await block.tracking_catalog(), context.info, session.services.virtual, [], context.env)
     tables = [table for name in node.names for table in _tables_of(st, name, node)]
@@ -62,7 +65,7 @@ def _tables_of(st: BindContext, name: ast.Name, node: ast.LockTables) -> Iterato
     """Yield the named table, or the tables that the named view reads."""
     found = st.find_relation(ast.Name(name.parts))
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
-        raise sql_error("42809", f'cannot lock relation "{found.name}"')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'cannot lock relation "{found.name}"')
     if isinstance(found, TableDesc | ViewDesc):
         yield from _permitted_tables(st, st.required_privileges.user, found, node.mode, only=name.only)
     elif node.mode != "ACCESS SHARE":

@@ -7,6 +7,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 _BOOLEANS: Final = ("true", "false", "on", "off", "1", "0")
 _VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit")
@@ -16,6 +17,8 @@ def check_options(what: str, options: Sequence[ast.UtilityOption], known: frozen
     """Raise 42601 for an option that the statement does not have, or for a switch with another value."""
     for option in options:
         if option.name not in known:
-            raise sql_error("42601", f'unrecognized {what} option "{option.name}"', position=option.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f'unrecognized {what} option "{option.name}"', position=option.pos
+            )
         if option.name not in _VALUED and (option.value or "on").lower() not in _BOOLEANS:
-            raise sql_error("42601", f"{option.name} requires a Boolean value")
+            raise sql_error(SqlState.SYNTAX_ERROR, f"{option.name} requires a Boolean value")

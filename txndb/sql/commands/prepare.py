@@ -27,13 +27,16 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import ROW_TYPES, SqlType, type_owner
+from txndb.sqlstate import SqlState
 
 
 async def prepare(
     session: Session, node: ast.Prepare, source: Source, _p: Any, block: Block | None
 ) -> Result:
     if node.name in session.prepared.by_statement:
-        raise sql_error("42P05", f'prepared statement "{node.name}" already exists')
+        raise sql_error(
+            SqlState.DUPLICATE_PREPARED_STATEMENT, f'prepared statement "{node.name}" already exists'
+        )
     with reading(session.services, block) as used:
         context = session.context
         catalog = await used.tracking_catalog()
@@ -72,10 +75,12 @@ async def bind_arguments(
     """Return the statement that an EXECUTE names, and the values of its parameters."""
     found = session.prepared.find(node.name)
     if found is None:
-        raise sql_error("26000", f'prepared statement "{node.name}" does not exist')
+        raise sql_error(
+            SqlState.INVALID_SQL_STATEMENT_NAME, f'prepared statement "{node.name}" does not exist'
+        )
     if found.param_types and len(node.args) != len(found.param_types):  # otherwise arguments are ignored
         raise sql_error(
-            "42601",
+            SqlState.SYNTAX_ERROR,
             f'wrong number of parameters for prepared statement "{node.name}"',
             detail=f"Expected {len(found.param_types)} parameters but got {len(node.args)}.",
         )
@@ -97,7 +102,7 @@ async def _test_domains(
     for number, type_id, declared in prepared.constrained:
         stored = catalog.by_id(type_id)  # it may have been renamed since
         if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
-            raise sql_error("42704", f'type "{declared.parts[-1]}" does not exist')
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{declared.parts[-1]}" does not exist')
         schema = cast(SchemaDesc, catalog.by_id(stored.schema_id))
         name = replace(declared, parts=(schema.name, stored.name))
         tests.append(f"{deparse(ast.Cast(ast.Param(number), name))} IS NULL")
@@ -118,9 +123,11 @@ async def declare(
 ) -> Result:
     cursors.must_be_supported(node)
     if block is None and not node.hold:
-        raise sql_error("25P01", "DECLARE CURSOR can only be used in transaction blocks")
+        raise sql_error(
+            SqlState.NO_ACTIVE_SQL_TRANSACTION, "DECLARE CURSOR can only be used in transaction blocks"
+        )
     if node.name in session.queries.cursors or node.name in session.queries.portals:
-        raise sql_error("42P03", f'cursor "{node.name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{node.name}" already exists')
     made = await session.runner.run(inner_source(node, source), params, block, ToCursor(node))
     made.persisted = block is None
     made.binary, made.text, made.made_us = node.binary, source.text, session.env.now_us()
@@ -134,7 +141,7 @@ async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, bl
     if portal is not None:
         source = portal.prepared.source
         if block is None or portal.columns is None or not isinstance(source.node, PLANNED):
-            raise sql_error("55000", f'portal "{node.name}" cannot be run')
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{node.name}" cannot be run')
         if not portal.readable and not portal.done:
             await session.runner.open_portal(portal, block)
         session.queries.cursors[node.name] = session.queries.portals.pop(node.name).as_cursor(block)

@@ -38,6 +38,7 @@ from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.session import Session
 from txndb.sql.types.representations import NAME_BYTES_MAX
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
@@ -69,7 +70,7 @@ async def find_covering_backup(archive: Archive, at: int | None) -> Manifest:
     for error in archive.faults.values():
         raise error
     hint = "SHOW BACKUPS lists the times that are covered. A full backup covers its own time only."
-    raise sql_error("22023", "no backup covers that time", hint=hint)
+    raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "no backup covers that time", hint=hint)
 
 
 async def start_restore(
@@ -211,14 +212,18 @@ def _select_databases(
     new_name = details.new_db_name
     if new_name and (len(details.target.names) > 1 or len(new_name.encode()) > NAME_BYTES_MAX):
         raise sql_error(
-            "42601", f"new_db_name is the name of one database, of at most {NAME_BYTES_MAX} bytes"
+            SqlState.SYNTAX_ERROR,
+            f"new_db_name is the name of one database, of at most {NAME_BYTES_MAX} bytes",
         )
     if not details.target.names and not target.databases:
         selection.add_roles()
     for name in list(map(str, details.target.names)) or [one.name for one in source.databases()]:
         database = source.database(name)
         if database is None or target.tables:
-            raise sql_error("3D000", f'database "{name}" is not in the backup, which is of {target.text}')
+            raise sql_error(
+                SqlState.INVALID_CATALOG_NAME,
+                f'database "{name}" is not in the backup, which is of {target.text}',
+            )
         selection.add_database(database, new_name or name)
 
 
@@ -232,7 +237,9 @@ def _tables(details: RestoreDetails, source: Catalog, target: BackupTarget) -> l
     for name in details.target.names:
         table = details.target.find_table(source, name, databases[0].name if len(databases) == 1 else "")
         if table is None or table.id not in copied:
-            raise sql_error("42P01", f'table "{name}" is not in the backup', position=name.position)
+            raise sql_error(
+                SqlState.UNDEFINED_TABLE, f'table "{name}" is not in the backup', position=name.position
+            )
         found.append(table)
     return _with_children(source, found)
 
@@ -245,12 +252,15 @@ def _select_tables(
     selection: Selection, details: RestoreDetails, tables: list[TableDesc], source: Catalog, here: Catalog
 ) -> None:
     if len({table.database_id for table in tables}) != 1:
-        raise sql_error("22023", "RESTORE needs tables that are in the backup, all of one database")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            "RESTORE needs tables that are in the backup, all of one database",
+        )
     database = source.by_id(tables[0].database_id)
     assert isinstance(database, DatabaseDesc)
     name = details.into_db or database.name
     into = here.database(name)
     if into is None:
         hint = "Create it, or name another: WITH into_db = '…'."
-        raise sql_error("3D000", f'database "{name}" does not exist', hint=hint)
+        raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{name}" does not exist', hint=hint)
     selection.add_tables(tables, into, skip_foreign_keys=details.skip_missing_foreign_keys)

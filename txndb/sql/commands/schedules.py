@@ -32,6 +32,7 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 
@@ -43,22 +44,24 @@ _RETENTION_MAX_US: Final = 100 * 12 * 31 * _DAY_US
 def _check_options(node: CreateSchedule) -> dict[str, str]:
     for name, _ in node.backup.options:
         if name in ("detached", "no_hold", "allow_other_cluster"):
-            raise sql_error("42601", f'the backups of a schedule have no option "{name}"')
+            raise sql_error(SqlState.SYNTAX_ERROR, f'the backups of a schedule have no option "{name}"')
     if not 0 < len(node.label.encode()) <= NAME_BYTES_MAX:
-        raise sql_error("42602", f"the label of a schedule has 1 to {NAME_BYTES_MAX} bytes")
+        raise sql_error(SqlState.INVALID_NAME, f"the label of a schedule has 1 to {NAME_BYTES_MAX} bytes")
     options: dict[str, str] = {}
     for name, value in node.options:
         if name not in ("retention", "first_run"):
             raise sql_error(
-                "42601", f'a schedule has no option "{name}"', hint="It has retention and first_run."
+                SqlState.SYNTAX_ERROR,
+                f'a schedule has no option "{name}"',
+                hint="It has retention and first_run.",
             )
         if name in options:
-            raise sql_error("42601", "conflicting or redundant options")
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options")
         if not value:
-            raise sql_error("42601", f'option "{name}" needs a value')
+            raise sql_error(SqlState.SYNTAX_ERROR, f'option "{name}" needs a value')
         options[name] = value
     if options.get("first_run", "now") != "now":
-        raise sql_error("22023", "the only value of first_run is 'now'")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "the only value of first_run is 'now'")
     return options
 
 
@@ -68,12 +71,16 @@ def _retention_us(text: str) -> int:
         r"[\s\d.+]++m?\s*", text, re.IGNORECASE
     ):  # an interval reads these as seconds and minutes
         raise sql_error(
-            "22023", f'retention "{text}" needs a unit in full', hint="Write, for example, '30 days'."
+            SqlState.INVALID_PARAMETER_VALUE,
+            f'retention "{text}" needs a unit in full',
+            hint="Write, for example, '30 days'.",
         )
     interval = parse_interval(text)
     total_us = (31 * interval.months + interval.days) * _DAY_US + interval.microseconds
     if not 0 < total_us <= _RETENTION_MAX_US:
-        raise sql_error("22023", "retention must be a positive interval of at most 100 years")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "retention must be a positive interval of at most 100 years"
+        )
     return total_us
 
 
@@ -126,15 +133,23 @@ async def create_schedule(session: Session, node: CreateSchedule, _s: Source, _p
 def _may_create(session: Session, node: CreateSchedule, new: Schedule, others: list[Schedule]) -> bool:
     if any(other.label == new.label for other in others):
         if not node.if_not_exists:
-            raise sql_error("42710", f'schedule "{new.label}" already exists')
-        session.notice("NOTICE", "42710", f'schedule "{new.label}" already exists, skipping')
+            raise sql_error(SqlState.DUPLICATE_OBJECT, f'schedule "{new.label}" already exists')
+        session.notice(
+            "NOTICE", SqlState.DUPLICATE_OBJECT, f'schedule "{new.label}" already exists, skipping'
+        )
         return False
     if len(others) >= SCHEDULES_MAX:
-        raise sql_error("54000", f"a cluster may have at most {SCHEDULES_MAX} schedules")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a cluster may have at most {SCHEDULES_MAX} schedules"
+        )
     for other in others:
         if other.location == new.location:
             message = f'schedule "{other.label}" already writes to {new.location}'
-            raise sql_error("55000", message, hint="Give each schedule a location of its own.")
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                message,
+                hint="Give each schedule a location of its own.",
+            )
     return True
 
 
@@ -162,8 +177,10 @@ async def control_schedule(session: Session, node: ControlSchedule, _s: Source, 
 
     if not await run(services.kv, change):
         if not node.if_exists:
-            raise sql_error("42704", f'schedule "{node.schedule}" does not exist')
-        session.notice("NOTICE", "00000", f'schedule "{node.schedule}" does not exist, skipping')
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'schedule "{node.schedule}" does not exist')
+        session.notice(
+            "NOTICE", SqlState.SUCCESSFUL_COMPLETION, f'schedule "{node.schedule}" does not exist, skipping'
+        )
     services.jobs.poll_soon()
     return Result(tag)
 

@@ -30,6 +30,7 @@ from txndb.sql.session.settings import (
     warn_if_misleading,
 )
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 
@@ -39,7 +40,9 @@ async def set_setting(
     name = node.name
     value = _set_value(node)
     if node.local and block is None:
-        session.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks")
+        session.notice(
+            "WARNING", SqlState.NO_ACTIVE_SQL_TRANSACTION, "SET LOCAL can only be used in transaction blocks"
+        )
         return Result("SET")
     if name in TRANSACTION_PARAMETERS:
         await modes.set_parameter(session.transactions, block, name, value)
@@ -103,7 +106,7 @@ async def alter_settings(
         owner, role_id = _owner(c, node)
         fixed = set() if c.acl_checker.superuser else set(GUARDED) - {ROLE}
         if name and name.lower() in {*fixed, AUTHORIZATION}:
-            raise sql_error("42501", f'permission denied to set parameter "{name}"')
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set parameter "{name}"')
         kept = [
             s
             for s in owner.settings
@@ -134,7 +137,7 @@ def _owner(c: DdlContext, node: ast.AlterSettings) -> tuple[DatabaseDesc | RoleD
         return role, 0
     database = c.catalog.database(node.database)
     if database is None:
-        raise sql_error("3D000", f'database "{node.database}" does not exist')
+        raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{node.database}" does not exist')
     if node.role is None:
         c.acl_checker.must_own(database)
     return database, 0 if node.role is None else role.id

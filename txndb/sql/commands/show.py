@@ -16,6 +16,7 @@ from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import type_by_oid
+from txndb.sqlstate import SqlState
 
 RANGES_COLUMNS = (
     ColumnInfo("range_id", INT8_OID),
@@ -50,7 +51,11 @@ async def show_ranges(
         ]
         # This is a notice because programs rely on the columns, and on `replicas` holding only numbers.
         if said and not node.details:
-            session.notice("NOTICE", "00000", f"replicas of range {one.range_id}: {', '.join(said)}")
+            session.notice(
+                "NOTICE",
+                SqlState.SUCCESSFUL_COMPLETION,
+                f"replicas of range {one.range_id}: {', '.join(said)}",
+            )
     return Result(f"SHOW {len(rows)}", ranges_columns(node), rows)
 
 

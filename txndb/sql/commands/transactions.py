@@ -12,6 +12,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.transactions import Transactions
+from txndb.sqlstate import SqlState
 
 
 async def begin(session: Session, node: ast.Begin, _s: Source, params: Any, block: Block | None) -> Result:
@@ -22,7 +23,9 @@ async def begin(session: Session, node: ast.Begin, _s: Source, params: Any, bloc
         await modes.open_block(transactions, node.modes, params)
         return Result(tag)
     if block.explicit:
-        session.notice("WARNING", "25001", "there is already a transaction in progress")
+        session.notice(
+            "WARNING", SqlState.ACTIVE_SQL_TRANSACTION, "there is already a transaction in progress"
+        )
     await modes.set_modes(transactions, block, node.modes, params)
     if transactions.current is not None:  # setting the modes may have replaced the block
         transactions.current.explicit = True
@@ -34,8 +37,10 @@ def _check_in_block(session: Session, what: str, chain: bool) -> None:
     if session.transactions.in_block:
         return
     if chain:
-        raise sql_error("25P01", f"{what} AND CHAIN can only be used in transaction blocks")
-    session.notice("WARNING", "25P01", "there is no transaction in progress")
+        raise sql_error(
+            SqlState.NO_ACTIVE_SQL_TRANSACTION, f"{what} AND CHAIN can only be used in transaction blocks"
+        )
+    session.notice("WARNING", SqlState.NO_ACTIVE_SQL_TRANSACTION, "there is no transaction in progress")
 
 
 def _chain(transactions: Transactions, ended: Block) -> None:
@@ -75,7 +80,7 @@ async def rollback(session: Session, node: ast.Rollback, _s: Source, _p: Any, bl
 
 def _in_block(block: Block | None, what: str) -> Block:
     if block is None or not block.explicit:
-        raise sql_error("25P01", f"{what} can only be used in transaction blocks")
+        raise sql_error(SqlState.NO_ACTIVE_SQL_TRANSACTION, f"{what} can only be used in transaction blocks")
     return block
 
 
@@ -116,9 +121,16 @@ async def set_transaction(
                 session.context.settings.set_for(f"default_transaction_{mode}", str(value), local=False)
         session.transactions.settings_changed()
     elif block is None and node.snapshot is not None:
-        raise sql_error("25P01", "SET TRANSACTION SNAPSHOT can only be used in transaction blocks")
+        raise sql_error(
+            SqlState.NO_ACTIVE_SQL_TRANSACTION,
+            "SET TRANSACTION SNAPSHOT can only be used in transaction blocks",
+        )
     elif block is None:
-        session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")
+        session.notice(
+            "WARNING",
+            SqlState.NO_ACTIVE_SQL_TRANSACTION,
+            "SET TRANSACTION can only be used in transaction blocks",
+        )
     elif node.snapshot is not None:
         await modes.import_snapshot(session.transactions, block, node.snapshot)
     else:

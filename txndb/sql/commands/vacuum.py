@@ -21,6 +21,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.statistics.service import Reading, StatisticsService
 from txndb.sql.statistics.summary import Vacuumed
+from txndb.sqlstate import SqlState
 
 _ANALYZE_OPTIONS: Final = words("verbose skip_locked buffer_usage_limit")
 _VACUUM_OPTIONS: Final = _ANALYZE_OPTIONS | words(
@@ -41,7 +42,9 @@ async def vacuum(
     switches = {option.name: boolean(option.value or "on") for option in node.options}
     analyzes = not is_vacuum or switches.get("analyze")
     if not analyzes and any(target.columns for target in node.targets):
-        raise sql_error("0A000", "ANALYZE option must be specified when a column list is provided")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "ANALYZE option must be specified when a column list is provided"
+        )
     with reading(services, block) as used:
         catalog = await used.tracking_catalog()
         targets = _targets(session, catalog, node.targets, tag.lower())
@@ -85,7 +88,7 @@ def _targets(
             allowed.append((table, names))
         else:
             message = f'skipping "{table.name}" --- only table or database owner can {verb} it'
-            session.notice("WARNING", "01000", message)
+            session.notice("WARNING", SqlState.WARNING, message)
     return allowed
 
 
@@ -101,7 +104,7 @@ def _named_table(session: Session, catalog: Catalog, name: ast.Name, verb: str) 
     if found is None or isinstance(found, TableDesc):
         return find_table(catalog, info, name)
     message = f'skipping "{name.name}" --- cannot {verb} non-tables or special system tables'
-    session.notice("WARNING", "01000", message)
+    session.notice("WARNING", SqlState.WARNING, message)
     return None
 
 
@@ -109,7 +112,10 @@ def _check_columns(table: TableDesc, names: Sequence[str]) -> None:
     for at, name in enumerate(names):
         column_of(table, name)
         if name in names[:at]:
-            raise sql_error("42701", f'column "{name}" of relation "{table.name}" appears more than once')
+            raise sql_error(
+                SqlState.DUPLICATE_COLUMN,
+                f'column "{name}" of relation "{table.name}" appears more than once',
+            )
 
 
 async def _analyze(
@@ -127,14 +133,16 @@ async def _analyze(
     if verbose:
         schema = source.catalog.by_id(table.schema_id)
         tree = " inheritance tree" if table.strategy else ""
-        session.notice("INFO", "00000", f'analyzing "{schema and schema.name}.{table.name}"{tree}')
+        session.notice(
+            "INFO", SqlState.SUCCESSFUL_COMPLETION, f'analyzing "{schema and schema.name}.{table.name}"{tree}'
+        )
     target = int(session.context.settings.get("default_statistics_target"))
     event, sampled = await statistics.analyze(
         source, table, target, names, reader=writer and writer.table_events
     )
     if verbose:
         counts = f"{sampled} rows in sample, {event.size.rows} estimated total rows"
-        session.notice("INFO", "00000", f'"{table.name}": {counts}')
+        session.notice("INFO", SqlState.SUCCESSFUL_COMPLETION, f'"{table.name}": {counts}')
     if writer is not None:
         writer.add_table_event(table.id, event)
     else:

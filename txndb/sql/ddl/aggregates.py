@@ -23,6 +23,7 @@ from txndb.sql.parse.routinetree import CreateAggregate, Formal
 from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, UUID, SqlType, type_by_oid
+from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = ("sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra")
 _HINTS: Final = words(
@@ -49,7 +50,7 @@ async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
             "aggregates with output arguments, or a domain as state, are not supported"
         )
     if not is_determined(state.type_oid, [one.type_oid for one in arguments]):
-        raise sql_error("42P13", "cannot determine transition data type")
+        raise sql_error(SqlState.INVALID_FUNCTION_DEFINITION, "cannot determine transition data type")
     desc, result = _computation(c, said, state.type_oid, arguments)
     made = FunctionDesc(
         0,
@@ -70,7 +71,7 @@ async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
 def _named(said: Mapping[str, Any], option: str) -> ast.TypeName:
     found = said.get(option)
     if not isinstance(found, ast.TypeName | str):
-        raise sql_error("42P13", f"aggregate {option} must be specified")
+        raise sql_error(SqlState.INVALID_FUNCTION_DEFINITION, f"aggregate {option} must be specified")
     return ast.TypeName((found,)) if isinstance(found, str) else found
 
 
@@ -89,13 +90,16 @@ def _computation(
     start, extra = said.get("initcond"), "finalfunc_extra" in said
     step, call = _callee(c, _named(said, "sfunc"), cols)
     if call.type.oid != cols[0].type.oid:
-        raise sql_error("42804", f"return type of transition function is not {type_by_oid(state_oid)}")
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, f"return type of transition function is not {type_by_oid(state_oid)}"
+        )
     if call.strict and start is None and oids[1:2] != [state_oid]:
         raise sql_error(
-            "42P13", "a strict transition function needs INITCOND, or an argument of the state's type"
+            SqlState.INVALID_FUNCTION_DEFINITION,
+            "a strict transition function needs INITCOND, or an argument of the state's type",
         )
     if not isinstance(start, str | None):
-        raise sql_error("42601", "initcond must be a string or a number")
+        raise sql_error(SqlState.SYNTAX_ERROR, "initcond must be a string or a number")
     if start is not None and state_oid not in POLYMORPHIC:
         parse_text(cols[0].type, start, c.env)
     final = None

@@ -25,6 +25,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.acltree import RowSecurity
 from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.parse.walk import nodes_in
+from txndb.sqlstate import SqlState
 
 Action = Callable[[DdlContext, TableDesc, Any], Awaitable[TableDesc]]
 
@@ -45,7 +46,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
             c.note(f'relation "{node.table.name}" does not exist, skipping')
             return "ALTER TABLE"
         c.refuse_system_relation(node.table)
-        raise sql_error("42P01", f'relation "{node.table}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{node.table}" does not exist')
     c.check_no_pending_checks(table, "ALTER TABLE")
     _must_use_old_values(node.actions)
     for action in sorted(node.actions, key=_turn):
@@ -107,10 +108,10 @@ async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     if found is None:
         if node.kind == "TABLE" or isinstance(c.relation(name), TableDesc):
             if node.kind == "INDEX" and not isinstance(node.actions[0], ast.RenameTable):
-                raise sql_error("42809", f'"{name.name}" is not an index')
+                raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is not an index')
             return False
         if not node.if_exists:
-            raise sql_error("42P01", f'relation "{name}" does not exist')
+            raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist')
         c.note(f'relation "{name.name}" does not exist, skipping')
         return True
     table, index = found
@@ -121,7 +122,9 @@ async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
         elif isinstance(action, ast.SetOptions) and action.column is None and not table.strategy:
             index = with_parameters(c, index, action)
         else:
-            raise sql_error("42809", f'this action cannot be performed on index "{index.name}"')
+            raise sql_error(
+                SqlState.WRONG_OBJECT_TYPE, f'this action cannot be performed on index "{index.name}"'
+            )
     if index.buckets != found[1].buckets:
         await reshard(c, table, index)
     else:
@@ -133,7 +136,7 @@ def _refuse_identity(table: TableDesc, column: ColumnDesc, hint: str = "") -> No
     """Raise 42601 for an identity column, whose default and NOT NULL cannot be changed."""
     if column.identity:
         message = f'column "{column.name}" of relation "{table.name}" is an identity column'
-        raise sql_error("42601", message, hint=hint)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, hint=hint)
 
 
 async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) -> TableDesc:
@@ -143,7 +146,7 @@ async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) 
     if column.generated is not None:
         hint = "Use ALTER TABLE ... ALTER COLUMN ... DROP EXPRESSION instead." if action.expr is None else ""
         message = f'column "{column.name}" of relation "{table.name}" is a generated column'
-        raise sql_error("42601", message, hint=hint)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, hint=hint)
     with unlocated():
         default = action.expr and define_default(c.statement(), column, action.expr)
     return with_column(table, replace(column, default=default))
@@ -154,9 +157,12 @@ async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull)
     if not action.not_null:
         _refuse_identity(table, column)
         if table.has_primary_key and column.position in table.primary.columns:
-            raise sql_error("42P16", f'column "{column.name}" is in a primary key')
+            raise sql_error(SqlState.INVALID_TABLE_DEFINITION, f'column "{column.name}" is in a primary key')
         if any(column.position in one.columns and recorded(one, "indisreplident") for one in table.indexes):
-            raise sql_error("42P16", f'column "{column.name}" is in index used as replica identity')
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION,
+                f'column "{column.name}" is in index used as replica identity',
+            )
     elif not column.not_null:
         await refuse_nulls(c, table, column)
     return with_column(table, replace(column, not_null=action.not_null))
@@ -171,7 +177,9 @@ async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColu
     column_of(table, action.old)
     table = with_free(table, action.new)
     if table.column(action.new) is not None:
-        raise sql_error("42701", f'column "{action.new}" of relation "{table.name}" already exists')
+        raise sql_error(
+            SqlState.DUPLICATE_COLUMN, f'column "{action.new}" of relation "{table.name}" already exists'
+        )
     table = with_column(table, replace(column_of(table, action.old), name=action.new))
     key = tuple(
         replace(part, column=action.new) if part.column == action.old else part
@@ -185,7 +193,7 @@ async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColu
 async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) -> TableDesc:
     c.needs("row-level security", action.pos)
     if table.query:
-        raise sql_error("42809", f'"{table.name}" is not a table')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{table.name}" is not a table')
     if action.force:
         return replace(table, forces_row_security=action.on)
     return replace(table, row_security=action.on)

@@ -13,6 +13,7 @@ from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import record, with_parameters, with_persistence
 from txndb.sql.parse import ast
 from txndb.sql.system.builtin import type_facts
+from txndb.sqlstate import SqlState
 
 _STATISTICS_MAX: Final = 10_000
 _LETTERS: Final = {
@@ -31,13 +32,13 @@ async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetCo
     column, value = column_of(table, action.column), action.value
     if isinstance(value, int):
         if value < -1:
-            raise sql_error("22023", f"statistics target {value} is too low")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"statistics target {value} is too low")
         if value > _STATISTICS_MAX:
-            c.warn(f"lowering statistics target to {_STATISTICS_MAX}", "22023")
+            c.warn(f"lowering statistics target to {_STATISTICS_MAX}", SqlState.INVALID_PARAMETER_VALUE)
         return with_column(table, record(c, column, attstattarget=min(value, _STATISTICS_MAX)))
     letter = _LETTERS[action.name].get(value)
     if letter is None:
-        raise sql_error("22023", f'invalid {action.name.lower()} "{value}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {action.name.lower()} "{value}"')
     if value not in ("plain", "default") and type_facts(column.type_oid).storage == "p":
         raise FeatureNotSupportedError(
             f'the type of column "{column.name}" does not support {action.name} {value}'
@@ -48,17 +49,18 @@ async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetCo
 async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersistence) -> TableDesc:
     """Run SET LOGGED or SET UNLOGGED. A logged table must not reference an unlogged one."""
     if table.query:
-        raise sql_error("42809", f'"{table.name}" is not a table')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{table.name}" is not a table')
     unlogged = action.persistence == "UNLOGGED"
     referenced = [table_of(c.catalog, key.table_id) for key in table.foreign_keys]
     if c.catalog.is_temporary(table):
         raise sql_error(
-            "42P16", f'cannot change logged status of table "{table.name}" because it is temporary'
+            SqlState.INVALID_TABLE_DEFINITION,
+            f'cannot change logged status of table "{table.name}" because it is temporary',
         )
     for other in c.catalog.referencing(table.id) if unlogged else referenced:
         if other.id != table.id and is_unlogged(other) != unlogged != is_unlogged(table):
             message = f'could not change table "{table.name}" because of a foreign key with "{other.name}"'
-            raise sql_error("42P16", message)
+            raise sql_error(SqlState.INVALID_TABLE_DEFINITION, message)
     if table.strategy:
         return table  # as in PostgreSQL 15
     owned = (one for one in c.catalog.dependents(table.id) if isinstance(one, SequenceDesc))
@@ -78,18 +80,22 @@ async def replica_identity(c: DdlContext, table: TableDesc, action: ast.ReplicaI
         message = f'cannot use index "{index.name}" as replica identity'
         columns = [table.column_at(position) for position in index.columns]
         if not (index.unique or index.deferral) or index.operators:
-            raise sql_error("42809", message, detail="It is not unique.")
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail="It is not unique.")
         if index.deferral or index.where >= 0 or any(column.hidden for column in columns):
-            raise sql_error("0A000", message, detail="It is deferrable or partial, or has an expression.")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                message,
+                detail="It is deferrable or partial, or has an expression.",
+            )
         if not all(column.not_null for column in columns):
-            raise sql_error("42809", message, detail="One of its columns is nullable.")
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail="One of its columns is nullable.")
     return record(c, _with_mark(c, table, index, "indisreplident"), relreplident=action.kind[0].lower())
 
 
 def _index(table: TableDesc, name: str | None) -> IndexDesc | None:
     found = next((index for index in table.named_indexes if index.name == name), None)
     if found is None and name is not None:
-        raise sql_error("42704", f'index "{name}" for table "{table.name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'index "{name}" for table "{table.name}" does not exist')
     return found
 
 

@@ -16,6 +16,7 @@ from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterView
+from txndb.sqlstate import SqlState
 
 _TRUTHS: Final = ("true", "false", "on", "off")
 _OPTIONS: Final = {
@@ -29,10 +30,10 @@ def check_view_options(c: DdlContext, view: ViewDesc) -> None:
     """Raise 22023 for an invalid option, or 0A000 for a CHECK OPTION on a view that is not updatable."""
     options = dict(view.options)
     if len(options) < len(view.options):
-        raise sql_error("22023", "a parameter is specified more than once")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "a parameter is specified more than once")
     for name, value in view.options:
         if value not in _OPTIONS.get(name, ()):
-            raise sql_error("22023", f'invalid parameter "{name}" = {value}')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid parameter "{name}" = {value}')
     if "check_option" in options and simple_source(c.statement(), query_of_view(c.statement(), view)) is None:
         raise FeatureNotSupportedError("WITH CHECK OPTION is supported only on automatically updatable views")
 
@@ -60,7 +61,10 @@ def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc
             columns[name] = replace(columns[name], default=default)
         case ast.RenameColumn(old=name) if name in columns:
             if action.new in columns:
-                raise sql_error("42701", f'column "{action.new}" of relation "{view.name}" already exists')
+                raise sql_error(
+                    SqlState.DUPLICATE_COLUMN,
+                    f'column "{action.new}" of relation "{view.name}" already exists',
+                )
             columns[name] = replace(columns[name], name=action.new)
         case ast.SetDefault(column=name) | ast.RenameColumn(old=name):
             raise undefined_column(view.name, name)

@@ -40,6 +40,7 @@ from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, ReadView, Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
@@ -193,7 +194,7 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
     cells = ((codec.types[position], row[position]) for position in index.columns)
     values = ["null" if v is None or type_ is None else types.format_text(type_, v) for type_, v in cells]
     return sql_error(
-        "23505",
+        SqlState.UNIQUE_VIOLATION,
         f'could not create unique index "{index.name}"',
         detail=f"Key ({names})=({', '.join(values)}) is duplicated.",
         **table_fields(codec.table),
@@ -332,7 +333,7 @@ def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> N
 def contains_nulls(table: TableDesc, column: ColumnDesc) -> SqlError:
     """Return the error for existing rows that violate NOT NULL."""
     message = f'column "{column.name}" of relation "{table.name}" contains null values'
-    return sql_error("23502", message, **table_fields(table), column=column.name)
+    return sql_error(SqlState.NOT_NULL_VIOLATION, message, **table_fields(table), column=column.name)
 
 
 async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:

@@ -20,6 +20,7 @@ from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, icu_locale
 from txndb.sql.types.core import DEFINITIONS, NAME, SqlType, type_by_oid
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 T = TypeVar("T", ColumnDesc, TypeDesc)
@@ -33,11 +34,11 @@ async def create_collation(c: DdlContext, node: CreateCollation) -> str:
     if node.source is None:
         locale, deterministic = _defined(node)
     elif (source := find_collation(c.statement(), node.source)).name == DEFAULT.name:
-        raise sql_error("42P17", 'collation "default" cannot be copied')
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, 'collation "default" cannot be copied')
     else:
         locale, deterministic = source.locale, source.deterministic
     if c.catalog.collation(c.info.database_id, name, schema_id) is not None:
-        c.duplicate("42710", f'collation "{name}"', node.if_not_exists)
+        c.duplicate(SqlState.DUPLICATE_OBJECT, f'collation "{name}"', node.if_not_exists)
     else:
         made = CollationDesc(await c.new_ids(1), c.info.database_id, schema_id, name, locale, deterministic)
         c.apply([c.owned(made)])
@@ -52,13 +53,14 @@ def _defined(node: CreateCollation) -> tuple[str, bool]:
         boolean(given.get("deterministic", "true")),
     )
     if provider not in ("icu", "libc"):
-        raise sql_error("42P17", f"unrecognized collation provider: {provider}")
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, f"unrecognized collation provider: {provider}")
     if deterministic is None:
-        raise sql_error("42601", "deterministic requires a Boolean value")
+        raise sql_error(SqlState.SYNTAX_ERROR, "deterministic requires a Boolean value")
     name = given.get("locale", given.get("lc_collate") if provider == "libc" else None)
     if name is None:
         raise sql_error(
-            "42P17", f'parameter "{"locale" if provider == "icu" else "lc_collate"}" must be specified'
+            SqlState.INVALID_OBJECT_DEFINITION,
+            f'parameter "{"locale" if provider == "icu" else "lc_collate"}" must be specified',
         )
     if provider == "icu":
         icu.collator(name or "und")
@@ -66,7 +68,7 @@ def _defined(node: CreateCollation) -> tuple[str, bool]:
     if not deterministic:
         raise FeatureNotSupportedError("nondeterministic collations not supported with this provider")
     if icu_locale(name) and built_in(name) is None:
-        raise sql_error("22023", f'could not create locale "{name}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'could not create locale "{name}"')
     return icu_locale(name), True
 
 
@@ -74,7 +76,9 @@ def own_collation(c: DdlContext, name: ast.Name) -> CollationDesc:
     """Return a user's collation. Raise 42704 if there is none, or 42501 for a built-in one."""
     find_collation(c.statement(), name)
     if (found := user_collation(c.statement(), name)) is None:
-        raise sql_error("42501", f'permission denied: "{name.name}" is a built-in collation')
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied: "{name.name}" is a built-in collation'
+        )
     return found
 
 
@@ -82,7 +86,7 @@ def rename_collation(c: DdlContext, node: ast.Rename) -> None:
     found = own_collation(c, node.name)
     name, schema_id = (found.name, c.find_schema(node.new).id) if node.schema else (node.new, found.schema_id)
     if c.catalog.collation(c.info.database_id, name, schema_id) not in (None, node.schema and found):
-        raise sql_error("42710", f'collation "{name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'collation "{name}" already exists')
     c.apply([replace(found, name=name, schema_id=schema_id)])
 
 
@@ -102,7 +106,9 @@ def named_collation(
     type_, position = type_by_oid(type_oid), name.pos * located
     found = find_collation(c.statement(), name, position)
     if not type_.is_collatable:
-        raise sql_error("42804", f"collations are not supported by type {type_}", position=position)
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, f"collations are not supported by type {type_}", position=position
+        )
     return found
 
 
@@ -112,7 +118,8 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
     type_ = type_by_oid(desc.type_oid if isinstance(desc, ColumnDesc) else desc.base_oid)
     if collation == INDETERMINATE:
         raise sql_error(
-            "42P22", f'no collation was derived for column "{desc.name}" with collatable type {type_}'
+            SqlState.INDETERMINATE_COLLATION,
+            f'no collation was derived for column "{desc.name}" with collatable type {type_}',
         )
     default, domain = c.catalog.default_collation(c.info.database_id), c.catalog.by_id(desc.domain_id)
     if collation is None and isinstance(domain, TypeDesc):

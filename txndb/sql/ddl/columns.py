@@ -56,6 +56,7 @@ from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.core import INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
+from txndb.sqlstate import SqlState
 
 
 def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
@@ -76,7 +77,11 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     definition = action.column
     table = with_free(table, definition.name)
     if table.column(definition.name) is not None:
-        c.duplicate("42701", f'column "{definition.name}" of relation "{table.name}"', action.if_not_exists)
+        c.duplicate(
+            SqlState.DUPLICATE_COLUMN,
+            f'column "{definition.name}" of relation "{table.name}"',
+            action.if_not_exists,
+        )
         return table
     table, position = reserve_position(table)
     column, serial = make_column(c, table.name, definition, position)
@@ -148,7 +153,9 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
     """Drop a column, with the indexes and constraints that use it."""
     column = table.column(action.name)
     if column is None or column.hidden:
-        c.missing("42703", f'column "{action.name}" of relation "{table.name}"', action.if_exists)
+        c.missing(
+            SqlState.UNDEFINED_COLUMN, f'column "{action.name}" of relation "{table.name}"', action.if_exists
+        )
         return table
     await drop_objects(c, [Address(table.id, "column", column.position)], cascade=action.cascade)
     return c.current(table)
@@ -174,10 +181,12 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     """Run ALTER COLUMN … TYPE. The rows are rewritten unless every value is already valid in the new type."""
     old = column_of(table, action.column)
     if action.type.name in SERIAL and len(action.type.parts) == 1:
-        raise sql_error("42704", f'type "{action.type.name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{action.type.name}" does not exist')
     if old.generated is not None and action.using is not None:
         raise sql_error(
-            "42611", "cannot specify USING when altering type of generated column", position=action.pos
+            SqlState.INVALID_COLUMN_DEFINITION,
+            "cannot specify USING when altering type of generated column",
+            position=action.pos,
         )
     check_type_change(c, table, old.position)
     using = any(col.generated and old.position in col.generated.own_columns for col in table.columns)
@@ -223,10 +232,10 @@ def _cast(st: BindContext, value: Expr, new: ColumnDesc, what: str, hint: str = 
     try:
         return coerce(st, value, column_type(new), "a")
     except TxndbError as error:
-        if error.code != "42804":
+        if error.code != SqlState.DATATYPE_MISMATCH:
             raise
         message = f"{what} cannot be cast automatically to type {type_display(column_type(new))}"
-        raise sql_error("42804", message, hint=hint) from None
+        raise sql_error(SqlState.DATATYPE_MISMATCH, message, hint=hint) from None
 
 
 def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc:
@@ -303,7 +312,7 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
         if action.if_exists:
             c.note(f"{named} is not an identity column, skipping")
             return table
-        raise sql_error("55000", f"{named} is not an identity column")
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f"{named} is not an identity column")
     if action.identity == "":
         c.apply([with_column(table, replace(column, default=None))])
         await drop_objects(c, [Address(column.sequence_id)], cascade=False)
@@ -320,13 +329,18 @@ async def _add_identity(
 ) -> TableDesc:
     named = f'column "{column.name}" of relation "{table.name}"'
     if column.type_oid not in INTEGER_OIDS:
-        raise sql_error("22023", "identity column type must be smallint, integer, or bigint")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "identity column type must be smallint, integer, or bigint"
+        )
     if not column.not_null:
-        raise sql_error("55000", f"{named} must be declared NOT NULL before identity can be added")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f"{named} must be declared NOT NULL before identity can be added",
+        )
     if column.identity:
-        raise sql_error("55000", f"{named} is already an identity column")
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f"{named} is already an identity column")
     if column.default is not None:
-        raise sql_error("55000", f"{named} already has a default value")
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f"{named} already has a default value")
     column = await _with_sequence(c, table, column, action.options)
     return with_column(table, replace(column, identity=action.identity))
 
@@ -336,7 +350,7 @@ async def drop_expression(c: DdlContext, table: TableDesc, action: ast.DropExpre
     if column.generated is None:
         message = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
         if not action.if_exists:
-            raise sql_error("55000", message)
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
         c.note(f"{message}, skipping")
         return table
     return with_column(table, replace(column, generated=None))

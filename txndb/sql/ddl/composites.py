@@ -20,13 +20,14 @@ from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterComposite, Body, CreateComposite
 from txndb.sql.types.core import ROW_TYPES, element_of, format_type
+from txndb.sqlstate import SqlState
 
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     c.needs("types", node.pos)
     name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name)
     if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
-        raise sql_error("42710", f'type "{name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists')
     made = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, composite=True))
     for attribute in node.attributes:
         made = _with_attribute(c, made, attribute)
@@ -38,7 +39,7 @@ def _attribute(c: DdlContext, position: int, name: str, node: ast.ColumnDef | as
     with located_in(Body("")):
         type_, domain_id = declared_type(c.statement(), node.type)
     if (element_of(type_) or type_).category in "PX":
-        raise sql_error("42P16", f'column "{name}" has pseudo-type {type_}')
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, f'column "{name}" has pseudo-type {type_}')
     collation = named_collation(c, node.collation, type_.oid, located=False)
     return with_collation(
         c, ColumnDesc(position, name, type_.oid, type_.typmod, domain_id=domain_id), collation
@@ -47,12 +48,16 @@ def _attribute(c: DdlContext, position: int, name: str, node: ast.ColumnDef | as
 
 def _must_be_free(found: TypeDesc, name: str) -> None:
     if any(column.name == name for column in found.columns):
-        raise sql_error("42701", f'column "{name}" of relation "{found.name}" already exists')
+        raise sql_error(
+            SqlState.DUPLICATE_COLUMN, f'column "{name}" of relation "{found.name}" already exists'
+        )
 
 
 def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> TypeDesc:
     if node.constraints:
-        raise sql_error("42601", "an attribute can have no constraint", position=node.constraints[0].pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "an attribute can have no constraint", position=node.constraints[0].pos
+        )
     _must_be_free(found, node.name)
     column = _attribute(c, found.next_position, node.name, node)
     return replace(found, columns=(*found.columns, column), next_position=found.next_position + 1)
@@ -63,7 +68,7 @@ async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
     found = find_stored_type(CatalogContext(c.catalog, c.info), node.name.parts)
     if found is None or not found.composite:
         c.statement().find_relation(replace(node.name, pos=0))
-        raise sql_error("42809", f'"{node.name.name}" is not a composite type')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{node.name.name}" is not a composite type')
     c.acl_checker.must_own(found)
     for action in node.actions:
         named = action.name if isinstance(action, ast.DropColumn) else getattr(action, "column", None)

@@ -35,6 +35,7 @@ from txndb.sql.ddl.lookup import column_of
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 # --- ADD
 
@@ -63,7 +64,11 @@ def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple
         column = column_of(table, name)
         if column.position in positions:
             kind = "primary key" if isinstance(node, ast.PrimaryKey) else "unique"
-            raise sql_error("42701", f'column "{name}" appears twice in {kind} constraint', position=node.pos)
+            raise sql_error(
+                SqlState.DUPLICATE_COLUMN,
+                f'column "{name}" appears twice in {kind} constraint',
+                position=node.pos,
+            )
         positions.append(column.position)
     return tuple(positions)
 
@@ -83,25 +88,36 @@ def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uni
     if found is None:
         known = c.catalog.index(c.info.database_id, node.using_index or "", table.schema_id)
         if known is None:
-            raise sql_error("42704", f'index "{node.using_index}" does not exist', position=node.pos)
+            raise sql_error(
+                SqlState.UNDEFINED_OBJECT, f'index "{node.using_index}" does not exist', position=node.pos
+            )
         if known[0].id != table.id:
             message = f'index "{node.using_index}" does not belong to table "{table.name}"'
-            raise sql_error("55000", message, position=node.pos)
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, position=node.pos)
         found = known[1]
     if found.constraint:
         message = f'index "{found.name}" is already associated with a constraint'
-        raise sql_error("55000", message, position=node.pos)
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, position=node.pos)
     if not found.valid:
-        raise sql_error("55000", f'index "{found.name}" is not valid', position=node.pos)
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'index "{found.name}" is not valid', position=node.pos
+        )
     detail = "Cannot create a primary key or unique constraint using such an index."
     if not found.unique:
-        raise sql_error("42809", f'"{found.name}" is not a unique index', detail=detail, position=node.pos)
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE,
+            f'"{found.name}" is not a unique index',
+            detail=detail,
+            position=node.pos,
+        )
     if found.where >= 0 or any(table.column_at(position).hidden for position in found.columns):
         what = "is a partial index" if found.where >= 0 else "contains expressions"
-        raise sql_error("42809", f'index "{found.name}" {what}', detail=detail, position=node.pos)
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f'index "{found.name}" {what}', detail=detail, position=node.pos
+        )
     if any(found.descending):
         message = f'index "{found.name}" column number 1 does not have default sorting behavior'
-        raise sql_error("42809", message, detail=detail, position=node.pos)
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail=detail, position=node.pos)
     if node.name is not None and node.name != found.name:
         c.check_name_free(table.schema_id, node.name)
         c.note(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{found.name}" to "{node.name}"')
@@ -114,7 +130,9 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     """Rewrite the rows under the new key, and the secondary indexes too, because their entries contain the key."""
     if table.has_primary_key:
         raise sql_error(
-            "42P16", f'multiple primary keys for table "{table.name}" are not allowed', position=node.pos
+            SqlState.INVALID_TABLE_DEFINITION,
+            f'multiple primary keys for table "{table.name}" are not allowed',
+            position=node.pos,
         )
     indexes = table.indexes
     if node.using_index is not None:
@@ -176,7 +194,7 @@ def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
 def violated(table: TableDesc, check: CheckDesc) -> Exception:
     """Return the error for an existing row that violates a CHECK."""
     return sql_error(
-        "23514",
+        SqlState.CHECK_VIOLATION,
         f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
         **table_fields(table),
         constraint=check.name,
@@ -200,9 +218,12 @@ def _unfit(table: TableDesc, name: str, kind: str) -> SqlError:
     """Return the error for a constraint that is of the wrong kind or does not exist."""
     if name in table.constraint_names:
         return sql_error(
-            "42809", f'constraint "{name}" of relation "{table.name}" is not a {kind} constraint'
+            SqlState.WRONG_OBJECT_TYPE,
+            f'constraint "{name}" of relation "{table.name}" is not a {kind} constraint',
         )
-    return sql_error("42704", f'constraint "{name}" of relation "{table.name}" does not exist')
+    return sql_error(
+        SqlState.UNDEFINED_OBJECT, f'constraint "{name}" of relation "{table.name}" does not exist'
+    )
 
 
 async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.ValidateConstraint) -> TableDesc:
@@ -226,7 +247,9 @@ async def alter_constraint(c: DdlContext, table: TableDesc, action: ast.AlterCon
 async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameConstraint) -> TableDesc:
     """Rename a constraint, and the index that implements it."""
     if action.old not in table.constraint_names:
-        raise sql_error("42704", f'constraint "{action.old}" for table "{table.name}" does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'constraint "{action.old}" for table "{table.name}" does not exist'
+        )
     for index in table.all_indexes:
         if index.name == action.old and index.constraint:
             c.check_name_free(table.schema_id, action.new)
@@ -247,5 +270,7 @@ async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConst
         if name == action.name:
             await drop_objects(c, [Address(table.id, part, key)], cascade=action.cascade)
             return c.current(table)
-    c.missing("42704", f'constraint "{action.name}" of relation "{table.name}"', action.if_exists)
+    c.missing(
+        SqlState.UNDEFINED_OBJECT, f'constraint "{action.name}" of relation "{table.name}"', action.if_exists
+    )
     return table

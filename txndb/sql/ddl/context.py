@@ -38,6 +38,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Txn
 from txndb.versions import Since
 
@@ -80,19 +81,19 @@ class DdlContext:
     def database(self) -> DatabaseDesc:
         found = self.catalog.by_id(self.info.database_id)
         if not isinstance(found, DatabaseDesc):
-            raise sql_error("3D000", f'database "{self.info.database}" does not exist')
+            raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{self.info.database}" does not exist')
         return found
 
     def find_database(self, name: str) -> DatabaseDesc:
         found = self.catalog.database(name)
         if found is None:
-            raise sql_error("3D000", f'database "{name}" does not exist')
+            raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{name}" does not exist')
         return found
 
     def find_schema(self, name: str) -> SchemaDesc:
         found = self.catalog.schema(name, self.info.database_id)
         if found is None:
-            raise sql_error("3F000", f'schema "{name}" does not exist')
+            raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{name}" does not exist')
         return found
 
     def relation(self, name: ast.Name) -> Relation | None:
@@ -107,12 +108,14 @@ class DdlContext:
 
     def refuse_system_relation(self, name: ast.Name) -> None:
         if self.virtual.find(name.schema or "pg_catalog", name.name) is not None:
-            raise sql_error("42501", f'permission denied: "{name.name}" is a system catalog')
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied: "{name.name}" is a system catalog'
+            )
 
     def check_name_free(self, schema_id: int, name: str, if_not_exists: bool = False) -> bool:
         """Return whether a new relation or index can have this name. If not, report that as `duplicate` does."""
         if is_taken := self.catalog.name_taken(self.info.database_id, schema_id, name):
-            self.duplicate("42P07", f'relation "{name}"', if_not_exists)
+            self.duplicate(SqlState.DUPLICATE_TABLE, f'relation "{name}"', if_not_exists)
         return not is_taken
 
     async def with_new_index_ids(self, table: TableDesc) -> TableDesc:
@@ -132,7 +135,7 @@ class DdlContext:
         made = replace(made, owner_id=owner_id or self.info.role_id)
         # The look-up is tracked, so the role cannot be dropped concurrently (rule D9).
         if self.catalog.role_or_database(made.owner_id) is None:
-            raise sql_error("42704", f'role "{self.info.user}" does not exist')
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'role "{self.info.user}" does not exist')
         return replace(made, acl=new_acl(self.database, made))
 
     @contextmanager
@@ -165,7 +168,9 @@ class DdlContext:
     def check_no_pending_checks(self, table: TableDesc, what: str) -> None:
         """Raise 55006 while deferred constraint checks are pending on the table's rows."""
         if self.x.deferred.concerns(table.id):
-            raise sql_error("55006", f'cannot {what} "{table.name}" because it has pending trigger events')
+            raise sql_error(
+                SqlState.OBJECT_IN_USE, f'cannot {what} "{table.name}" because it has pending trigger events'
+            )
 
     def statement(self, catalog: Catalog | None = None) -> BindContext:
         """Return a new context for binding expressions as the current user."""
@@ -179,7 +184,7 @@ class DdlContext:
         Raise 3D000 if another session dropped the current database, because new objects would be orphaned.
         """
         if self.catalog.by_id(self.info.database_id) is None:
-            raise sql_error("3D000", f'database "{self.info.database}" does not exist')
+            raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{self.info.database}" does not exist')
         write_changes(self.txn, put, dropped)
         self.catalog = self.catalog.with_changes(put, dropped)
         self.catalog.name_types(self.x.catalog)
@@ -191,7 +196,7 @@ class DdlContext:
             self.txn.put(garbage_key(table.id, index.id), b"\x01")
             self.garbage.append((table.id, index.id))
 
-    def note(self, message: str, code: str = "00000") -> None:
+    def note(self, message: str, code: str = SqlState.SUCCESSFUL_COMPLETION) -> None:
         self.notices.append(("NOTICE", code, message))
 
     def missing(self, code: str, what: str, if_exists: bool) -> None:
@@ -206,7 +211,7 @@ class DdlContext:
             raise sql_error(code, f"{what} already exists")
         self.note(f"{what} already exists, skipping", code)
 
-    def warn(self, message: str, code: str = "01000") -> None:
+    def warn(self, message: str, code: str = SqlState.WARNING) -> None:
         self.notices.append(("WARNING", code, message))
 
 

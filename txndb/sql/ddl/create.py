@@ -41,6 +41,7 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import DEFINITIONS, INT2, INT4, INT8, INTEGER_OIDS, USER_TYPES, SqlType
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 NAME_BYTES_MAX = 63
@@ -81,7 +82,7 @@ class _TableBuilder:
 
     def refuse_column_name(self, name: str) -> None:
         if any(column.name == name for column in self.columns):
-            raise sql_error("42701", f'column "{name}" specified more than once')
+            raise sql_error(SqlState.DUPLICATE_COLUMN, f'column "{name}" specified more than once')
 
     def copy_position(self, source: TableDesc, position: int) -> int:
         """Return the position here of a column that an index of `source` uses, and copy it if it is hidden."""
@@ -98,7 +99,9 @@ class _TableBuilder:
         for found in self.columns:
             if found.name == column:
                 return found.position
-        raise sql_error("42703", f'column "{column}" named in key does not exist', position=at)
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN, f'column "{column}" named in key does not exist', position=at
+        )
 
 
 def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, taken: set[str]) -> str:
@@ -120,7 +123,9 @@ def constraint_name(table: TableDesc, given: str | None, parts: list[str], suffi
 def refuse_constraint_name(table: TableDesc, name: str) -> None:
     """Raise 42710 if the table has a constraint with this name."""
     if name in table.constraint_names:
-        raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
+        raise sql_error(
+            SqlState.DUPLICATE_OBJECT, f'constraint "{name}" for relation "{table.name}" already exists'
+        )
 
 
 def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
@@ -138,7 +143,7 @@ def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) ->
 
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     if node.on_commit and node.persistence != "TEMPORARY":
-        raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "ON COMMIT can only be used on temporary tables")
     schema_id = await schema_for(c, node.name, node.persistence)
     name = node.name.name
     if node.if_not_exists and not c.check_name_free(schema_id, name, True):
@@ -167,7 +172,9 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     keys = {index.name for index in (table.primary, *table.indexes) if index is not None}
     for check in table.checks:
         if check.name in keys:
-            raise sql_error("42710", f'constraint "{check.name}" for relation "{name}" already exists')
+            raise sql_error(
+                SqlState.DUPLICATE_OBJECT, f'constraint "{check.name}" for relation "{name}" already exists'
+            )
     made = with_persistence(c, _finish(table), node.persistence)
     c.apply([made, *(with_persistence(c, one, node.persistence) for one in table.sequences)])
     made = with_drafts_defined(c, made)
@@ -216,12 +223,18 @@ def _check_identity(
 ) -> None:
     """Reject an identity column that is not an integer, or that has a default or a second identity clause."""
     if repeated:
-        raise sql_error("42601", f"multiple identity specifications for {of}", position=node.pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, f"multiple identity specifications for {of}", position=node.pos
+        )
     if serial or any(isinstance(one, ast.DefaultValue) for one in definition.constraints):
         place = 0 if serial else node.pos
-        raise sql_error("42601", f"both default and identity specified for {of}", position=place)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, f"both default and identity specified for {of}", position=place
+        )
     if type_oid not in INTEGER_OIDS:
-        raise sql_error("22023", "identity column type must be smallint, integer, or bigint")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "identity column type must be smallint, integer, or bigint"
+        )
 
 
 def make_column(
@@ -229,7 +242,9 @@ def make_column(
 ) -> tuple[ColumnDesc, bool]:
     """Return a column's descriptor with drafts of its expressions, and whether the column needs a sequence."""
     if definition.name in SYSTEM_COLUMNS:
-        raise sql_error("42701", f'column name "{definition.name}" conflicts with a system column name')
+        raise sql_error(
+            SqlState.DUPLICATE_COLUMN, f'column name "{definition.name}" conflicts with a system column name'
+        )
     if definition.name == ROWID:
         c.needs("a column called rowid", definition.pos)
     oid, typmod, serial, domain_id = type_of_column(c, definition.type)
@@ -241,7 +256,7 @@ def make_column(
         if isinstance(constraint, ast.NotNull):
             if (said is not None and said is constraint.negated) or (serial and constraint.negated):
                 message = f"conflicting NULL/NOT NULL declarations for {of}"
-                raise sql_error("42601", message, position=0 if serial else constraint.pos)
+                raise sql_error(SqlState.SYNTAX_ERROR, message, position=0 if serial else constraint.pos)
             said = not constraint.negated
             not_null = not_null or said
         elif isinstance(constraint, ast.Generated):
@@ -269,7 +284,7 @@ def make_column(
     for default in (one for one in definition.constraints if isinstance(one, ast.DefaultValue)):
         if serial or made.default is not None:
             message = f"multiple default values specified for {of}"
-            raise sql_error("42601", message, position=0 if serial else default.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, message, position=0 if serial else default.pos)
         made = replace(made, default=Draft(default.expr))
     return made, serial
 
@@ -291,7 +306,9 @@ def _check_generated(definition: ast.ColumnDef, of: str, *, serial: bool, identi
     if default is not None:
         what, place = "default", max(place, default.pos)
     if what:
-        raise sql_error("42601", f"both {what} and generation expression specified for {of}", position=place)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, f"both {what} and generation expression specified for {of}", position=place
+        )
 
 
 def identity_options(definition: ast.ColumnDef) -> ast.SequenceOptions | None:
@@ -404,7 +421,7 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
             table.indexes.append(made)
         elif table.primary is not None:
             message = f'multiple primary keys for table "{table.name}" are not allowed'
-            raise sql_error("42P16", message, position=like.pos)
+            raise sql_error(SqlState.INVALID_TABLE_DEFINITION, message, position=like.pos)
         else:
             table.primary = made
 
@@ -451,17 +468,19 @@ def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:
     name, at, primary = node.name, node.pos, isinstance(node, ast.PrimaryKey)
     positions = tuple(table.position(column, at) for column in node.columns)
     if len(set(positions)) != len(positions):
-        raise sql_error("42701", "a column appears twice in a key constraint", position=at)
+        raise sql_error(SqlState.DUPLICATE_COLUMN, "a column appears twice in a key constraint", position=at)
     if primary and table.primary is not None:
         raise sql_error(
-            "42P16", f'multiple primary keys for table "{table.name}" are not allowed', position=at
+            SqlState.INVALID_TABLE_DEFINITION,
+            f'multiple primary keys for table "{table.name}" are not allowed',
+            position=at,
         )
     if name is None:
         parts = [table.name] if primary else [table.name, *node.columns]
         name = choose_name(table.c, table.schema_id, parts, "pkey" if primary else "key", table.taken)
     else:
         if name in table.taken:
-            raise sql_error("42P07", f'relation "{name}" already exists')
+            raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists')
         table.c.check_name_free(table.schema_id, name)
         table.taken.add(name)
     index = key_index(table.c, next(table.ids), name, positions, node)
@@ -479,7 +498,9 @@ def _check(table: _TableBuilder, node: ast.Check, columns: list[str]) -> None:
         columns = columns or check_columns(node.expr, [c.name for c in table.columns])
         name = check_name(table.name, columns, taken)
     elif name in taken:
-        raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
+        raise sql_error(
+            SqlState.DUPLICATE_OBJECT, f'constraint "{name}" for relation "{table.name}" already exists'
+        )
     table.checks.append(CheckDesc(name, Draft(node.expr), no_inherit=node.no_inherit))
 
 

@@ -18,6 +18,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, icu_locale
 from txndb.sql.types.encodings import find_encoding
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 _ALTERABLE: Final = frozenset(("allow_connections", "connection_limit", "is_template"))
@@ -33,22 +34,29 @@ _UTF8_NUMBER: Final = "6"
 async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
     given = given_options(node.options, _OPTIONS)
     if c.catalog.database(node.name) is not None:
-        c.duplicate("42P04", f'database "{node.name}"', node.if_not_exists)
+        c.duplicate(SqlState.DUPLICATE_DATABASE, f'database "{node.name}"', node.if_not_exists)
         return "CREATE DATABASE"
     role = find_role(c, given.get("owner", ""))
     c.acl_checker.must_be_member(role)
     template = c.catalog.database(name := given.get("template", "template1"))
     if template is None and name not in ("template0", "template1"):
-        raise sql_error("3D000", f'template database "{name}" does not exist')
+        raise sql_error(SqlState.INVALID_CATALOG_NAME, f'template database "{name}" does not exist')
     contents = c.catalog.dependents(template.id) if template else []
     extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
     if len(extensions) < len(contents):
         hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
-        raise sql_error("0A000", "copying a template database is not supported", hint=hint)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "copying a template database is not supported", hint=hint
+        )
     check_tablespace(given.get("tablespace"))
     for name, choices in _CHOICES.items():
         if given.get(name, choices[0]).lower() not in choices:
-            raise sql_error("22023" if name == "strategy" else "42P17", f'invalid {name} "{given[name]}"')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE
+                if name == "strategy"
+                else SqlState.INVALID_OBJECT_DEFINITION,
+                f'invalid {name} "{given[name]}"',
+            )
     if "oid" in given:
         c.warn(warning("definitions", "oid", "OID"))
     made = DatabaseDesc(await c.new_ids(1 + len(extensions)), node.name, role.id)
@@ -63,17 +71,22 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
     name = given.get("encoding", _UTF8_NUMBER)
     encoding = find_encoding("UTF8" if name == _UTF8_NUMBER else name)
     if encoding is None or encoding.name in _CLIENT_ENCODINGS:
-        raise sql_error("42704", f"{name} is not a valid encoding name")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"{name} is not a valid encoding name")
     collate, ctype = (given.get(part, given.get("locale")) for part in ("lc_collate", "lc_ctype"))
     for locale in filter(None, (collate, ctype)):
         if locale_encoding(locale) is None:
-            raise sql_error("42809", f'invalid locale name: "{locale}"')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'invalid locale name: "{locale}"')
         if locale_encoding(locale) not in ("", encoding.name):
-            raise sql_error("22023", f'encoding "{encoding.name}" does not match locale "{locale}"')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE,
+                f'encoding "{encoding.name}" does not match locale "{locale}"',
+            )
     is_icu = given.get("locale_provider", "").lower() == "icu"
     locale = given.get("icu_locale", given.get("locale") or "und") if is_icu else icu_locale(collate or "C")
     if "icu_locale" in given and not is_icu:
-        raise sql_error("42P17", "ICU locale cannot be specified unless locale provider is ICU")
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION, "ICU locale cannot be specified unless locale provider is ICU"
+        )
     if locale and not is_icu and (c.kv.version_in_use < Since.COLLATIONS or not icu.is_installed()):
         c.warn(warning("definitions", "locale", f'locale "{collate}"'))
     elif locale:
@@ -86,7 +99,7 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
         return record(c, database, datcollate=collate or None, datctype=ctype or None)
     if given.get("template") != "template0":
         message = f"new encoding ({encoding.name}) is incompatible with the encoding of the template database (UTF8)"
-        raise sql_error("22023", message)
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     c.warn(warning("definitions", "encoding", f"ENCODING {encoding.name}"))
     return database
 
@@ -96,13 +109,13 @@ def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
     for name, column in (("allow_connections", "datallowconn"), ("is_template", "datistemplate")):
         if name in given:
             if boolean(given[name]) is None:
-                raise sql_error("42601", f"{name} requires a Boolean value")
+                raise sql_error(SqlState.SYNTAX_ERROR, f"{name} requires a Boolean value")
             database = record(c, database, **{column: boolean(given[name])})
     if (limit := given.get("connection_limit")) is not None:
         if not limit.removeprefix("-").isdecimal() or len(limit) > 10 or int(limit) >= 2**31:
-            raise sql_error("42601", "connection_limit requires an integer value")
+            raise sql_error(SqlState.SYNTAX_ERROR, "connection_limit requires an integer value")
         if int(limit) < -1:
-            raise sql_error("22023", f"invalid connection limit: {limit}")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid connection limit: {limit}")
         database = record(c, database, datconnlimit=int(limit))
     if c.kv.version_in_use < Since.RECORDED_OPTIONS:
         for name in sorted(given.keys() & _ALTERABLE):
@@ -118,6 +131,6 @@ async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     database = c.find_database(node.name)
     c.acl_checker.must_own(database)
     if database.id == c.info.database_id and boolean(given.get("allow_connections", "")) is False:
-        raise sql_error("22023", "cannot disallow connections for current database")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot disallow connections for current database")
     c.apply([_with_access(c, database, given)])
     return "ALTER DATABASE"

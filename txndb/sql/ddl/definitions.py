@@ -47,6 +47,7 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, walk
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import type_by_oid
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 
@@ -109,7 +110,9 @@ def _define_closed(st: BindContext, syntax: T, bind: Callable[[T], object]) -> D
     """Define syntax that may use neither parameters nor variables."""
     for one in nodes_in(syntax):
         if isinstance(one, ast.Param):
-            raise sql_error("42P02", f"there is no parameter ${one.index}", position=one.pos)
+            raise sql_error(
+                SqlState.UNDEFINED_PARAMETER, f"there is no parameter ${one.index}", position=one.pos
+            )
     st.variables = None
     return define(st, syntax, bind)
 
@@ -206,13 +209,13 @@ def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: 
                 n.pos for n in nodes_in(expr) if isinstance(n, ast.ColumnRef) and n.parts[-1] == used.name
             )
             raise sql_error(
-                "42P17",
+                SqlState.INVALID_OBJECT_DEFINITION,
                 f'cannot use generated column "{used.name}" in column generation expression',
                 detail="A generated column cannot reference another generated column.",
                 position=next(places, 0),
             )
         if _is_mutable(part):
-            raise sql_error("42P17", "generation expression is not immutable")
+            raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "generation expression is not immutable")
     return bound
 
 
@@ -229,12 +232,15 @@ def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, cla
     binder = row_binder(st, table, clause)
     bound = binder.bind_condition(expr, "WHERE") if clause == "index predicates" else binder.bind_known(expr)
     if any(map(_is_mutable, walk(fold(bound)))):
-        raise sql_error("42P17", f"functions in {clause.removesuffix('s')} must be marked IMMUTABLE")
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION,
+            f"functions in {clause.removesuffix('s')} must be marked IMMUTABLE",
+        )
     return bound
 
 
 def _no_subquery(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
-    raise sql_error("0A000", "cannot use subquery in this expression")
+    raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot use subquery in this expression")
 
 
 def row_binder(st: BindContext, table: TableDesc, clause: str = "check constraints") -> ExprBinder:

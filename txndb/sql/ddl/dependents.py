@@ -34,6 +34,7 @@ from txndb.sql.ddl.foreign_keys import referring
 from txndb.sql.ddl.index_columns import drop_unused_columns
 from txndb.sql.ddl.partitioning.attach import without_child
 from txndb.sql.functions.extensions import EXTENSIONS
+from txndb.sqlstate import SqlState
 
 
 def _key_of(part: Any) -> object:
@@ -109,7 +110,7 @@ async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: 
     if reported and not cascade:
         what = f"{describe(c, addresses[0])} because other objects depend on it"
         raise sql_error(
-            "2BP01",
+            SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
             f"cannot drop {'desired object(s) because other objects depend on them' if addresses[1:] else what}",
             detail="\n".join(f"{dependent} depends on {describe(c, cause)}" for dependent, cause in reported),
             hint="Use DROP ... CASCADE to drop the dependent objects too.",
@@ -179,4 +180,6 @@ def check_type_change(c: DdlContext, owner: TableDesc | TypeDesc, position: int)
                 "by a function or procedure" if is_function else users.get(source.part, "by another object")
             )
             detail = f'{describe(c, source)} depends on column "{_part_at(c.catalog, column).name}"'
-            raise sql_error("0A000", f"cannot alter type of a column used {user}", detail=detail)
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, f"cannot alter type of a column used {user}", detail=detail
+            )

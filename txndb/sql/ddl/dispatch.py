@@ -66,6 +66,7 @@ from txndb.sql.parse.routinetree import (
     DropTrigger,
 )
 from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
+from txndb.sqlstate import SqlState
 
 S = TypeVar("S", bound=ast.Statement)
 
@@ -158,8 +159,8 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
             place = (made.database_id, made.name, made.schema_id)
             if (type_ := c.catalog.type(*place)) and c.catalog.relation(*place):
                 if type_.composite:
-                    raise sql_error("42P07", f'relation "{made.name}" already exists')
-                raise sql_error("42710", f'type "{made.name}" already exists')
+                    raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{made.name}" already exists')
+                raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{made.name}" already exists')
     cascade = any(getattr(part, "cascade", False) for part in (node, *getattr(node, "actions", ())))
     sync_composite_fields(c, before)
     owners.propagate_owners(c, before)
@@ -178,7 +179,9 @@ async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> N
         field = "table" if isinstance(node, ast.CreateIndex) else "name"
         name = getattr(node, field)
         if name.schema not in (None, schema):
-            raise sql_error("42P15", f'"{name}" is not in the schema that is being created')
+            raise sql_error(
+                SqlState.INVALID_SCHEMA_DEFINITION, f'"{name}" is not in the schema that is being created'
+            )
         await run_ddl(c, replace(node, **{field: replace(name, parts=(schema, name.name))}))
     c.info = info
 

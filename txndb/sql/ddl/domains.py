@@ -25,6 +25,7 @@ from txndb.sql.optimizer.routine_bodies import located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterDomain, Body, CommentConstraint
 from txndb.sql.plan.expr import Col
+from txndb.sqlstate import SqlState
 
 
 async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
@@ -32,7 +33,9 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     place = new_type_place(c, node.name)
     oid, typmod, serial = storable_type(c, node.type)
     if serial:
-        raise sql_error("42704", f'type "{node.type.name}" does not exist', position=node.type.pos)
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'type "{node.type.name}" does not exist', position=node.type.pos
+        )
     domain = c.owned(TypeDesc(await c.new_ids(1), *place, base_oid=oid, typmod=typmod))
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
@@ -62,18 +65,22 @@ def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) ->
                 constraint.name or check_name(domain.name, [], taken), expression, constraint.valid
             )
             return replace(domain, checks=(*domain.checks, check))
-    raise sql_error("42601", "unique constraints not possible for domains", position=constraint.pos)
+    raise sql_error(
+        SqlState.SYNTAX_ERROR, "unique constraints not possible for domains", position=constraint.pos
+    )
 
 
 def _exists(domain: TypeDesc, name: str) -> SqlError:
-    return sql_error("42710", f'constraint "{name}" for domain "{domain.name}" already exists')
+    return sql_error(
+        SqlState.DUPLICATE_OBJECT, f'constraint "{name}" for domain "{domain.name}" already exists'
+    )
 
 
 async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
     """Run ALTER DOMAIN. New constraints are checked against all stored values."""
     old = find_type_named(c, node.name)
     if not old.base_oid:
-        raise sql_error("42809", f"{node.name} is not a domain")
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"{node.name} is not a domain")
     with located_in(Body("")):
         new = _altered(c, old, node.action)
     known = {check.expression for check in old.checks if check.valid}
@@ -113,7 +120,9 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
             | ast.RenameConstraint(old=name)
             | CommentConstraint(name=name)
         ):
-            raise sql_error("42704", f'constraint "{name}" of domain "{domain.name}" does not exist')
+            raise sql_error(
+                SqlState.UNDEFINED_OBJECT, f'constraint "{name}" of domain "{domain.name}" does not exist'
+            )
     return replace(domain, checks=tuple(checks.values()))
 
 

@@ -21,20 +21,21 @@ from txndb.sql.ddl.sequences import renew_sequence
 from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 
 async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
     found = c.catalog.database(name.name)
     if found is None:
-        c.missing("3D000", f'database "{name.name}"', node.if_exists)
+        c.missing(SqlState.INVALID_CATALOG_NAME, f'database "{name.name}"', node.if_exists)
         return
     if recorded(found).get("datistemplate"):
-        raise sql_error("42809", "cannot drop a template database")
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, "cannot drop a template database")
     if found.id == c.info.database_id:
-        raise sql_error("55006", "cannot drop the currently open database")
+        raise sql_error(SqlState.OBJECT_IN_USE, "cannot drop the currently open database")
     if found.name in ("defaultdb", "postgres"):
-        raise sql_error("55006", f'database "{found.name}" cannot be dropped')
+        raise sql_error(SqlState.OBJECT_IN_USE, f'database "{found.name}" cannot be dropped')
     if node.force:
         await _terminate_sessions(c, found.id)
     contents = c.catalog.dependents(found.id)
@@ -79,7 +80,7 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
             if found is None:
                 c.note(f'type "{name}" does not exist, skipping')
             if found is not None and node.kind == "DOMAIN" and not found.base_oid:
-                raise sql_error("42809", f'"{found.name}" is not a domain')
+                raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a domain')
         case "COLLATION":
             found = user_collation(c.statement(), name) if node.if_exists else own_collation(c, name)
             if found is None:
@@ -94,7 +95,7 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
                 return None
         case "SCHEMA":
             if (found := c.catalog.schema(name.name, c.info.database_id)) is None:
-                c.missing("3F000", f'schema "{name.name}"', node.if_exists)
+                c.missing(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.name}"', node.if_exists)
             elif found.id == PUBLIC_SCHEMA_ID:
                 c.needs("a database without the schema public", node.pos, Since.DATABASE_DETAILS)
         case _:
@@ -109,12 +110,12 @@ def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | Non
         found = maybe_table(c.catalog, c.info, name)  # it raises for an index
     if found is None:
         _missing_schema(c, name, node.if_exists)
-        c.missing("42P01", f'{kind} "{name.name}"', node.if_exists)
+        c.missing(SqlState.UNDEFINED_TABLE, f'{kind} "{name.name}"', node.if_exists)
         return None
     actual = noun(found)
     if actual != kind:
         raise sql_error(
-            "42809",
+            SqlState.WRONG_OBJECT_TYPE,
             f'"{found.name}" is not a {kind}',
             hint=f"Use DROP {actual.upper()} to remove a {actual}.",
         )
@@ -132,14 +133,14 @@ def _index(c: DdlContext, name: ast.Name, if_exists: bool) -> Address | None:
     found = c.index(name)
     if found is None:
         if c.relation(name) is not None:
-            raise sql_error("42809", f'"{name.name}" is not an index')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is not an index')
         _missing_schema(c, name, if_exists)
-        c.missing("42704", f'index "{name.name}"', if_exists)
+        c.missing(SqlState.UNDEFINED_OBJECT, f'index "{name.name}"', if_exists)
         return None
     table, index = found
     if index.constraint or index.id == table.primary.id:
         raise sql_error(
-            "2BP01",
+            SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
             f"cannot drop index {index.name} because constraint {index.name} on table {table.name} requires it",
             hint=f"You can drop constraint {index.name} on table {table.name} instead.",
         )
@@ -155,7 +156,7 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
         table = find_table(c.catalog, c.info, name)
         c.acl_checker.must_have(table, TRUNCATE)
         if name.only and table.strategy:
-            raise sql_error("42809", "cannot truncate only a partitioned table")
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, "cannot truncate only a partitioned table")
         tables += [table] if name.only else hierarchy_of(c.catalog, table)
     return _with_referring(c, tables, cascade=node.cascade)
 
@@ -181,7 +182,7 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
                 continue
             if not cascade:
                 raise sql_error(
-                    "0A000",
+                    SqlState.FEATURE_NOT_SUPPORTED,
                     "cannot truncate a table referenced in a foreign key constraint",
                     detail=f'Table "{child.name}" references "{table.name}".',
                     hint=f'Truncate table "{child.name}" at the same time, or use TRUNCATE ... CASCADE.',

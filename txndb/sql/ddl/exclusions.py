@@ -20,6 +20,7 @@ from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
+from txndb.sqlstate import SqlState
 
 
 async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:
@@ -43,7 +44,9 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
         where = "on partitioned tables" if table.strategy else f"USING {method}"
         raise FeatureNotSupportedError(f"exclusion constraints {where} are not supported", position=node.pos)
     if method != "gist" and set(node.operators) != {"="}:
-        raise sql_error("42809", f"an exclusion constraint USING {method} compares by = alone")
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {method} compares by = alone"
+        )
     parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)
     on = ast.Name((c.catalog.descriptors[table.schema_id].name, table.name))

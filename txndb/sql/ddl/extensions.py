@@ -9,16 +9,17 @@ from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 
 def find_extension(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -> ExtensionDesc | None:
     """Return an installed extension. If it is missing, raise 42704, or send a notice with `if_exists`."""
     if name.schema is not None:
-        raise sql_error("42601", "extension name cannot be qualified")
+        raise sql_error(SqlState.SYNTAX_ERROR, "extension name cannot be qualified")
     found = c.catalog.extension(c.info.database_id, name.name)
     if found is None:
-        c.missing("42704", f'extension "{name.name}"', if_exists)
+        c.missing(SqlState.UNDEFINED_OBJECT, f'extension "{name.name}"', if_exists)
     return found
 
 
@@ -32,7 +33,7 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
         hint = f"The available extensions are {', '.join(EXTENSIONS)}."
         raise FeatureNotSupportedError(f'extension "{node.name}" is not available', hint=hint)
     if c.catalog.extension(c.info.database_id, node.name):
-        c.duplicate("42710", f'extension "{node.name}"', node.if_not_exists)
+        c.duplicate(SqlState.DUPLICATE_OBJECT, f'extension "{node.name}"', node.if_not_exists)
         return "CREATE EXTENSION"
     c.needs(
         "extensions" if available.since == Since.SCHEMA_OBJECTS else f'"{node.name}"',
@@ -46,10 +47,10 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
         message = (
             f'extension "{node.name}" has no installation script nor update path for version "{version}"'
         )
-        raise sql_error("22023", message)
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     schema = node.schema or next((s for s in c.info.effective_path(c.catalog) if s != c.info.temporary), None)
     if schema is None:
-        raise sql_error("3F000", "no schema has been selected to create in")
+        raise sql_error(SqlState.INVALID_SCHEMA_NAME, "no schema has been selected to create in")
     place = c.info.database_id, _schema_id(c, schema)
     c.apply([c.owned(ExtensionDesc(await c.new_ids(1), *place, node.name, version, available.comment))])
     return "CREATE EXTENSION"
@@ -66,7 +67,9 @@ async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
         c.apply([replace(found, version=version)])
     else:
         path = f'from version "{found.version}" to version "{version}"'
-        raise sql_error("22023", f'extension "{found.name}" has no update path {path}')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'extension "{found.name}" has no update path {path}'
+        )
     return "ALTER EXTENSION"
 
 

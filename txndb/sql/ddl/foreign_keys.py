@@ -19,6 +19,7 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 ACTIONS: Final = {
     None: "a",
@@ -40,7 +41,10 @@ async def add_foreign_key(
     c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
     if table.strategy and not node.valid:
-        raise sql_error("42809", f'cannot add NOT VALID foreign key on partitioned table "{table.name}"')
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE,
+            f'cannot add NOT VALID foreign key on partitioned table "{table.name}"',
+        )
     columns = [_column(table, name) for name in node.columns]
     referenced = _referenced(parent, node)
     if not c.acl_checker.has_columns(parent, REFERENCES, [column.position for column in referenced]):
@@ -50,7 +54,7 @@ async def add_foreign_key(
     for position in deleted:
         if position not in [column.position for column in columns]:
             column = f'column "{table.column_at(position).name}" referenced in ON DELETE SET action'
-            raise sql_error("42P10", f"{column} must be part of foreign key")
+            raise sql_error(SqlState.INVALID_COLUMN_REFERENCE, f"{column} must be part of foreign key")
     desc = ForeignKeyDesc(
         key_id,
         name,
@@ -91,24 +95,32 @@ def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:
     c.refuse_system_relation(name)
     found = c.relation(name)
     if found is None and c.index(name) is None:
-        raise sql_error("42P01", f'relation "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist')
     if not isinstance(found, TableDesc) or found.query:
-        raise sql_error("42809", f'referenced relation "{name.name}" is not a table')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'referenced relation "{name.name}" is not a table')
     ours, theirs = c.catalog.is_temporary(table), c.catalog.is_temporary(found)
     if ours is not theirs:
         kind = "temporary" if ours else "permanent"
-        raise sql_error("42P16", f"constraints on {kind} tables may reference only {kind} tables")
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION,
+            f"constraints on {kind} tables may reference only {kind} tables",
+        )
     if is_unlogged(found) and not is_unlogged(table):
-        raise sql_error("42P16", "constraints on permanent tables may reference only permanent tables")
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION,
+            "constraints on permanent tables may reference only permanent tables",
+        )
     return table if found.id == table.id else found
 
 
 def _column(table: TableDesc, name: str) -> ColumnDesc:
     column = table.column(name)
     if column is None and name in SYSTEM_COLUMNS:
-        raise sql_error("0A000", "system columns cannot be used in foreign keys")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "system columns cannot be used in foreign keys")
     if column is None or column.hidden:
-        raise sql_error("42703", f'column "{name}" referenced in foreign key constraint does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN, f'column "{name}" referenced in foreign key constraint does not exist'
+        )
     return column
 
 
@@ -117,7 +129,9 @@ def _referenced(parent: TableDesc, node: ast.ForeignKey) -> list[ColumnDesc]:
     if node.referenced:
         return [_column(parent, name) for name in node.referenced]
     if not parent.has_primary_key:
-        raise sql_error("42704", f'there is no primary key for referenced table "{parent.name}"')
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'there is no primary key for referenced table "{parent.name}"'
+        )
     return [parent.column_at(position) for position in parent.primary.columns]
 
 
@@ -131,23 +145,30 @@ def _check_columns(
     """Reject columns that cannot be compared, and referenced columns that are not a unique key."""
     positions = [column.position for column in referenced]
     if len(set(positions)) < len(positions):
-        raise sql_error("42830", "foreign key referenced-columns list must not contain duplicates")
+        raise sql_error(
+            SqlState.INVALID_FOREIGN_KEY, "foreign key referenced-columns list must not contain duplicates"
+        )
     if node.referenced and parent.referenced_index(positions) is None:
         deferrable = any(index.deferral and set(index.columns) == set(positions) for index in parent.indexes)
         if deferrable:
             message = f'cannot use a deferrable unique constraint for referenced table "{parent.name}"'
-            raise sql_error("55000", message)
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
         raise sql_error(
-            "42830",
+            SqlState.INVALID_FOREIGN_KEY,
             f'there is no unique constraint matching given keys for referenced table "{parent.name}"',
         )
     if len(columns) != len(referenced):
-        raise sql_error("42830", "number of referencing and referenced columns for foreign key disagree")
+        raise sql_error(
+            SqlState.INVALID_FOREIGN_KEY,
+            "number of referencing and referenced columns for foreign key disagree",
+        )
     changes_value = ACTIONS[node.on_update] in "cnd" or ACTIONS[node.on_delete] in "nd"
     for ours, theirs in zip(columns, referenced, strict=True):
         _must_compare(name, ours, theirs, node.pos)
         if ours.generated is not None and changes_value:
-            raise sql_error("42601", "invalid action for foreign key constraint containing generated column")
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "invalid action for foreign key constraint containing generated column"
+            )
 
 
 def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
@@ -162,19 +183,25 @@ def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int
     child, target = column_type(ours).with_typmod(-1), column_type(theirs).with_typmod(-1)
     if (child.is_nondeterministic or target.is_nondeterministic) and child.ordering != target.ordering:
         detail = f'Key columns "{ours.name}" and "{theirs.name}" have incompatible collations.'
-        raise sql_error("42P21", f'foreign key constraint "{name}" cannot be implemented', detail=detail)
+        raise sql_error(
+            SqlState.COLLATION_MISMATCH,
+            f'foreign key constraint "{name}" cannot be implemented',
+            detail=detail,
+        )
     alike = are_alike(child, target)
     cast = None if alike else types.find_cast(child, target, "implicit")
     if not alike and cast is None and child.category + target.category != "DD":
         raise sql_error(
-            "42804",
+            SqlState.DATATYPE_MISMATCH,
             f'foreign key constraint "{name}" cannot be implemented',
             detail=f'Key columns "{ours.name}" and "{theirs.name}" are of incompatible types: '
             f"{child} and {target}.",
         )
     if not alike and (cast is None or cast.needs or child.name == "citext"):
         raise sql_error(
-            "0A000", f"foreign keys from {child} to {target} are not supported", position=position
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"foreign keys from {child} to {target} are not supported",
+            position=position,
         )
 
 

@@ -25,6 +25,7 @@ from txndb.sql.executor.codegen import Codegen, Row, batch_assign
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Expr
 from txndb.sql.types.core import BOOL, UNKNOWN, element_of
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 Values = dict[int, Expr]
@@ -39,7 +40,7 @@ def add_index_column(
     c.needs("indexes over expressions, and partial ones,", expr.pos)
     type_ = BOOL if bound.type.oid == UNKNOWN.oid else bound.type
     if (element_of(type_) or type_).category == "P":
-        raise sql_error("42P16", f"an index expression has pseudo-type {type_}")
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, f"an index expression has pseudo-type {type_}")
     definition = define_over(c.statement(), table, expr, clause)
     made = replace(
         column_for(c, table.next_position, expression_name(c, table, definition), type_),

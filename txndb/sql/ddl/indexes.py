@@ -33,6 +33,7 @@ from txndb.sql.parse.column_names import output_name
 from txndb.sql.types.core import UNKNOWN, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 _ORDERED = re.compile(
@@ -87,7 +88,7 @@ def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
     if node.method == "spgist":
         raise FeatureNotSupportedError(f'access method "{node.method}" is not supported', position=node.pos)
     if node.method not in INDEX_METHODS:
-        raise sql_error("42704", f'access method "{node.method}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'access method "{node.method}" does not exist')
     is_new = node.method in ("gist", *VECTOR_METHODS)
     c.needs(f"indexes USING {node.method}", node.pos, Since.INDEX_METHODS if is_new else Since.SCHEMA_OBJECTS)
     for asked, what in (
@@ -118,11 +119,16 @@ def _classes(
         c.needs(f'indexes with the operator class "{one.name}"', version=one.since)
         if one.extension == "btree_gin" and not c.catalog.extension(c.info.database_id, one.extension):
             message = f'data type {type_by_oid(one.type_oid)} has no operator class for access method "gin"'
-            raise sql_error("42704", message, hint="Name one, or run CREATE EXTENSION btree_gin.")
+            raise sql_error(
+                SqlState.UNDEFINED_OBJECT, message, hint="Name one, or run CREATE EXTENSION btree_gin."
+            )
     if method in VECTOR_METHODS and types[0].typmod < 0:
-        raise sql_error("22023", "column does not have dimensions")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "column does not have dimensions")
     if method in VECTOR_METHODS and types[0].typmod > (most := DIMENSIONS_MAX[types[0].name]):
-        raise sql_error("54000", f"column cannot have more than {most} dimensions for {method} index")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            f"column cannot have more than {most} dimensions for {method} index",
+        )
     return tuple(one.name for one in filter(None, found))
 
 
@@ -132,12 +138,17 @@ def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
     found = CLASSES.get((method, name)) if name else default_class(method, type_)
     if not compares(type_) or not (name or found or is_ordered):
         raise sql_error(
-            "42704", f'data type {type_.base} has no default operator class for access method "{method}"'
+            SqlState.UNDEFINED_OBJECT,
+            f'data type {type_.base} has no default operator class for access method "{method}"',
         )
     if name and not (_ORDERED.fullmatch(name) if is_ordered else found):
-        raise sql_error("42704", f'operator class "{name}" does not exist for access method "{method}"')
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'operator class "{name}" does not exist for access method "{method}"'
+        )
     if name and not (found.accepts(type_) if found else _accepts(name.partition("_")[0], type_)):
-        raise sql_error("42804", f'operator class "{name}" does not accept data type {type_.base}')
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, f'operator class "{name}" does not accept data type {type_.base}'
+        )
     return found
 
 
@@ -222,7 +233,7 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
         found = c.index(node.name)
         if found is None:
             find_table(c.catalog, c.info, node.name)
-            raise sql_error("42809", f'"{node.name.name}" is not an index')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{node.name.name}" is not an index')
         table, chosen = found[0], tuple(index for index in found[0].indexes if index.id == found[1].id)
     await _reindex(c, table, chosen, node)
     return "REINDEX"
@@ -284,7 +295,7 @@ async def _rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[Ind
 def _column(table: TableDesc, name: str) -> ColumnDesc:
     column = table.column(name)
     if column is None or column.hidden:
-        raise sql_error("42703", f'column "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_COLUMN, f'column "{name}" does not exist')
     return column
 
 

@@ -15,6 +15,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 
 def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
@@ -49,7 +50,7 @@ def find_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc
     """Return the stored table with this name, or raise 42P01."""
     table = maybe_table(catalog, info, name)
     if table is None:
-        raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
+        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist', position=name.pos)
     return table
 
 
@@ -58,7 +59,7 @@ def maybe_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDes
     place = place_of(catalog, info, name)
     found = catalog.relation(*place)
     if isinstance(found, SequenceDesc | ViewDesc) or (found is None and catalog.index(*place)):
-        raise sql_error("42809", f'"{name.name}" is not a table', position=name.pos)
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is not a table', position=name.pos)
     return found
 
 

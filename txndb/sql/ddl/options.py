@@ -25,6 +25,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
 from txndb.sql.parse.objecttree import BUCKET_COUNT
 from txndb.sql.types.core import type_by_oid
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, DatabaseDesc)
@@ -47,7 +48,9 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
     for qualified, value in () if change.reset else change.options:
         namespace, _, name = qualified.rpartition(".")
         if namespace and (namespace, kind) != ("toast", "heap"):
-            raise sql_error("22023", f'unrecognized parameter namespace "{namespace}"')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'unrecognized parameter namespace "{namespace}"'
+            )
         if (qualified, kind) == ("oids", "heap") and boolean(value) is not None:
             if boolean(value):
                 raise FeatureNotSupportedError("tables declared WITH OIDS are not supported")
@@ -57,9 +60,9 @@ def with_parameters(c: DdlContext, desc: T, change: ast.SetOptions) -> T:
         found = STORAGE_PARAMETERS.get(name)
         partitioned = isinstance(desc, TableDesc) and desc.strategy and not namespace
         if found is None or (namespace or kind) not in found.context or partitioned:
-            raise sql_error("22023", f'unrecognized parameter "{name}"')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized parameter "{name}"')
         if names.count(qualified) > 1:
-            raise sql_error("22023", f'parameter "{name}" specified more than once')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'parameter "{name}" specified more than once')
         normal = found.parse(value)
         if not namespace:
             options.append(f"{name}={normal if name in ('columnar', BUCKET_COUNT) else value}")
@@ -80,9 +83,11 @@ def _check_may_shard(c: DdlContext, index: IndexDesc) -> None:
 
 def check_tablespace(name: str | None) -> None:
     if name == "pg_global":
-        raise sql_error("22023", "only shared relations can be placed in pg_global tablespace")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "only shared relations can be placed in pg_global tablespace"
+        )
     if name not in (None, "pg_default"):
-        raise sql_error("42704", f'tablespace "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'tablespace "{name}" does not exist')
 
 
 def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
@@ -91,9 +96,12 @@ def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
     if storage.method and isinstance(desc, TableDesc) and desc.strategy:
         raise FeatureNotSupportedError("a partitioned table cannot have a table access method")
     if storage.method in (*INDEX_METHODS, "spgist"):
-        raise sql_error("55000", f'access method "{storage.method}" is not of type TABLE')
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'access method "{storage.method}" is not of type TABLE',
+        )
     if storage.method not in (None, "heap"):
-        raise sql_error("42704", f'access method "{storage.method}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'access method "{storage.method}" does not exist')
     return with_parameters(c, desc, ast.SetOptions(None, storage.options)) if storage.options else desc
 
 
@@ -105,9 +113,11 @@ def given_options(options: Sequence[ast.StorageParameter], known: frozenset[str]
     """Return the options by name, without those that are DEFAULT."""
     for at, option in enumerate(options):
         if option.name not in known:
-            raise sql_error("42601", f'option "{option.name}" not recognized', position=option.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f'option "{option.name}" not recognized', position=option.pos
+            )
         if any(other.name == option.name for other in options[:at]):
-            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=option.pos)
     return {option.name: option.value for option in options if option.value is not None}
 
 
@@ -120,10 +130,13 @@ def with_key_options(
         name = element.expr.collation if isinstance(element.expr, ast.Collate) else None
         found = None if name is None else find_collation(c.statement(), name)
         if found is not None and not (type_ := type_by_oid(column.type_oid)).is_collatable:
-            raise sql_error("42804", f"collations are not supported by type {type_}")
+            raise sql_error(SqlState.DATATYPE_MISMATCH, f"collations are not supported by type {type_}")
         collations.append(0 if found is None or found.id else found.oid)
         classes.append(PATTERN_CLASSES.get(element.opclass, 0))
         if classes[-1] and (type_ := type_by_oid(column.type_oid)).category != "S":
-            raise sql_error("42804", f'operator class "{element.opclass}" does not accept data type {type_}')
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH,
+                f'operator class "{element.opclass}" does not accept data type {type_}',
+            )
     given = {"indcollation": collations, "indclass": classes}
     return record(c, index, **{name: tuple(oids) for name, oids in given.items() if any(oids)})

@@ -18,6 +18,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.privileges import must_create_in
+from txndb.sqlstate import SqlState
 
 
 def store_acls(c: DdlContext, changed: list[Owned]) -> None:
@@ -40,10 +41,12 @@ def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
     elif not isinstance(found, DatabaseDesc):
         must_create_in(c, found.schema_id, heir.id)
     elif not may.has_attribute("createdb"):
-        raise sql_error("42501", "permission denied to change owner of database")
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to change owner of database")
     if isinstance(found, SequenceDesc) and found.owner_table_id:
         detail = "It belongs to a table, and has that one's owner."
-        raise sql_error("0A000", f'cannot change owner of sequence "{found.name}"', detail=detail)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, f'cannot change owner of sequence "{found.name}"', detail=detail
+        )
     store_acls(c, [with_owner(found, heir.id)])
 
 

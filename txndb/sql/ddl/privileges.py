@@ -16,6 +16,7 @@ from txndb.sql.ddl.lookup import must_own_named, schema_id_of
 from txndb.sql.ddl.types import maybe_type
 from txndb.sql.parse import ast
 from txndb.sql.types.core import USER_TYPES, type_owner
+from txndb.sqlstate import SqlState
 
 
 def check_comment(c: DdlContext, node: ast.Comment) -> None:
@@ -29,7 +30,7 @@ def check_create(c: DdlContext, node: ast.Statement) -> None:
 
 def check_createdb(c: DdlContext, node: ast.Statement) -> None:
     if not c.acl_checker.has_attribute("createdb"):
-        raise sql_error("42501", "permission denied to create database")
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to create database")
 
 
 def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:

@@ -27,6 +27,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse.acltree import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
+from txndb.sqlstate import SqlState
 
 _BY_SUPERUSERS: Final = ("superuser", "replication", "bypassrls")
 _MD5: Final = re.compile("md5[0-9a-f]{32}")
@@ -38,7 +39,9 @@ def find_role(c: DdlContext, name: str) -> RoleDesc:
     own = {CURRENT_USER: c.info.role_id, SESSION_USER: c.info.session_role_id}.get(name)
     found = c.catalog.role(name) if own is None else c.catalog.by_id(own)
     if not isinstance(found, RoleDesc):
-        raise sql_error("42704", f'role "{name if own is None else c.info.user}" does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f'role "{name if own is None else c.info.user}" does not exist'
+        )
     return found
 
 
@@ -48,15 +51,17 @@ def grantee_id(c: DdlContext, name: str) -> int:
 
 def must_not_be_reserved(name: str) -> None:
     if name in (CURRENT_USER, SESSION_USER):
-        raise sql_error("42939", "CURRENT_USER and SESSION_USER cannot be used as a role name here")
+        raise sql_error(
+            SqlState.RESERVED_NAME, "CURRENT_USER and SESSION_USER cannot be used as a role name here"
+        )
     if name in ("public", "none") or name.startswith("pg_"):
-        raise sql_error("42939", f'role name "{name}" is reserved')
+        raise sql_error(SqlState.RESERVED_NAME, f'role name "{name}" is reserved')
 
 
 def _must_be_free(c: DdlContext, name: str) -> None:
     must_not_be_reserved(name)
     if c.catalog.role(name) is not None:
-        raise sql_error("42710", f'role "{name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'role "{name}" already exists')
 
 
 def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
@@ -64,7 +69,7 @@ def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
     if role.superuser:
         c.acl_checker.must_be_superuser(f"{verb} superusers")
     if not c.acl_checker.has_attribute("createrole"):
-        raise sql_error("42501", f"permission denied to {verb} role")
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied to {verb} role")
 
 
 def _verifier(c: DdlContext, password: str | None) -> str:
@@ -72,11 +77,15 @@ def _verifier(c: DdlContext, password: str | None) -> str:
         return ""
     if _MD5.fullmatch(password):
         raise sql_error(
-            "0A000", "MD5 passwords are not supported", hint="Give it in clear, or hashed for SCRAM-SHA-256."
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "MD5 passwords are not supported",
+            hint="Give it in clear, or hashed for SCRAM-SHA-256.",
         )
     given = Verifier.parse(password)
     if given is not None and given.iterations > ITERATIONS_MAX:
-        raise sql_error("22023", f"a password is hashed with at most {ITERATIONS_MAX} iterations")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"a password is hashed with at most {ITERATIONS_MAX} iterations"
+        )
     # Testing a hash of more iterations would hold up the node.
     if not password or (given is not None and given.iterations <= ITERATIONS and given.matches("")):
         c.note("empty string is not a valid password, clearing password")
@@ -86,7 +95,9 @@ def _verifier(c: DdlContext, password: str | None) -> str:
 
 def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> RoleDesc:
     if options.get("connection_limit", -1) not in range(-1, 2**31):
-        raise sql_error("22023", f"invalid connection limit: {options['connection_limit']}")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"invalid connection limit: {options['connection_limit']}"
+        )
     fields = {name: value for name, value in options.items() if name in role.__struct_fields__}
     if "password" in options:
         fields["verifier"] = _verifier(c, options["password"])
@@ -122,7 +133,9 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
     options = {option.name: option.value for option in node.options}
     if "name" in options:
         if role.id in (c.info.role_id, c.info.session_role_id):
-            raise sql_error("0A000", "the current user and the session user cannot be renamed")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, "the current user and the session user cannot be renamed"
+            )
         _must_be_free(c, options["name"])
     for name in _BY_SUPERUSERS:
         if name in options or (name == "replication" and role.replication):
@@ -131,7 +144,9 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
         must_manage(c, role, "alter")
     made = _with_options(c, role, options)
     if role.id == ROOT_ROLE_ID and not (made.superuser and made.login and made.name == role.name):
-        raise sql_error("0A000", f'role "{role.name}" keeps its name, SUPERUSER and LOGIN')
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" keeps its name, SUPERUSER and LOGIN'
+        )
     c.apply([made])
     await _join(c, made.name, options)
     return "COMMENT" if "comment" in options else "ALTER ROLE"
@@ -142,7 +157,9 @@ async def drop_role(c: DdlContext, node: DropRole) -> str:
     must_manage(c, plain_role(0, ""), "drop")
     for name in node.names:
         if name in (CURRENT_USER, SESSION_USER, "public"):
-            raise sql_error("22023", "cannot use special role specifier in DROP ROLE")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, "cannot use special role specifier in DROP ROLE"
+            )
         if node.if_exists and c.catalog.role(name) is None:
             c.note(f'role "{name}" does not exist, skipping')
         else:
@@ -152,11 +169,12 @@ async def drop_role(c: DdlContext, node: DropRole) -> str:
 
 def _drop(c: DdlContext, role: RoleDesc) -> None:
     if role.id in (c.info.role_id, c.info.session_role_id):
-        raise sql_error("55006", "current user cannot be dropped")
+        raise sql_error(SqlState.OBJECT_IN_USE, "current user cannot be dropped")
     must_manage(c, role, "drop")
     if role.id == ROOT_ROLE_ID or role.id in BUILT_IN_ROLES:
         raise sql_error(
-            "2BP01", f"cannot drop role {role.name} because it is required by the database system"
+            SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+            f"cannot drop role {role.name} because it is required by the database system",
         )
     dependents = c.catalog.dependents(role.id)
     reasons = []
@@ -167,7 +185,9 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
             reasons += [elsewhere or reason for reason in _role_dependencies(found, role.id)]
     if reasons:
         message = f'role "{role.name}" cannot be dropped because some objects depend on it'
-        raise sql_error("2BP01", message, detail="\n".join(dict.fromkeys(reasons)))
+        raise sql_error(
+            SqlState.DEPENDENT_OBJECTS_STILL_EXIST, message, detail="\n".join(dict.fromkeys(reasons))
+        )
     for other in dependents:
         if isinstance(other, RoleDesc):
             memberships = tuple(
@@ -211,7 +231,9 @@ async def grant_role(c: DdlContext, node: GrantRole) -> str:
             if role.superuser:
                 c.acl_checker.must_be_superuser("alter superusers")
             if not (c.acl_checker.has_attribute("createrole") or c.acl_checker.administers(role.id)):
-                raise sql_error("42501", f'must have admin option on role "{role.name}"')
+                raise sql_error(
+                    SqlState.INSUFFICIENT_PRIVILEGE, f'must have admin option on role "{role.name}"'
+                )
             if node.gives:
                 _add_member(c, role, found, Membership(role.id, grantor.id, node.admin))
             else:
@@ -223,10 +245,12 @@ def _add_member(c: DdlContext, role: RoleDesc, member: RoleDesc, made: Membershi
     if made.grantor_id != c.info.role_id:
         c.acl_checker.must_be_superuser("set grantor")
     if role.id == DATABASE_OWNER_ID:
-        raise sql_error("0A000", f'role "{role.name}" cannot have explicit members')
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot have explicit members')
     must_not_be_reserved(member.name)
     if member.id in c.acl_checker.of(role.id).memberships:
-        raise sql_error("0LP01", f'role "{role.name}" is a member of role "{member.name}"')
+        raise sql_error(
+            SqlState.INVALID_GRANT_OPERATION, f'role "{role.name}" is a member of role "{member.name}"'
+        )
     if any(one.role_id == role.id and one.admin >= made.admin for one in member.memberships):
         c.note(f'role "{member.name}" is already a member of role "{role.name}"')
         return

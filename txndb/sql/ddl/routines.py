@@ -45,6 +45,7 @@ from txndb.sql.parse.routinetree import (
 )
 from txndb.sql.types.core import RECORD, TRIGGER, VOID, type_by_oid
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sqlstate import SqlState
 
 ARGUMENTS_MAX: Final = 100
 _WORDS: Final = {"parallel": ("safe", "restricted", "unsafe"), "security": ("definer", "invoker")}
@@ -53,7 +54,7 @@ _PSEUDO_ARGUMENTS: Final = frozenset((RECORD.oid, VOID.oid, *resolve.POLYMORPHIC
 
 
 def _invalid(message: str, position: int = 0) -> SqlError:
-    return sql_error("42P13", message, position=position)
+    return sql_error(SqlState.INVALID_FUNCTION_DEFINITION, message, position=position)
 
 
 async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
@@ -94,7 +95,9 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
     old = _same_signature(c, made)
     if old is not None:
         if not or_replace:
-            raise sql_error("42723", f'function "{made.name}" already exists with same argument types')
+            raise sql_error(
+                SqlState.DUPLICATE_FUNCTION, f'function "{made.name}" already exists with same argument types'
+            )
         c.acl_checker.must_own(old)
         _check_replacement(old, made)
         made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
@@ -140,11 +143,13 @@ def _with_options(c: DdlContext, function: FunctionDesc, options: Sequence[Routi
     for at, option in enumerate(options):
         name, value = option.name, option.value
         if name != "set" and any(name == other.name for other in options[:at]):
-            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=option.pos)
         if function.procedure and name in _OF_FUNCTIONS:
             raise _invalid("invalid attribute in procedure definition", option.pos)
         if name in _WORDS and value not in _WORDS[name]:
-            raise sql_error("42601", f'parameter "{name}" must be one of {", ".join(_WORDS[name])}')
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f'parameter "{name}" must be one of {", ".join(_WORDS[name])}'
+            )
         function = replace(function, **_fields(c, function, name, value))
     return function
 
@@ -161,10 +166,12 @@ def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dic
         case "leakproof" if value:
             c.acl_checker.must_be_superuser("define a leakproof function")
         case "rows" if not function.returns_set:
-            raise sql_error("22023", "ROWS is not applicable when function does not return a set")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, "ROWS is not applicable when function does not return a set"
+            )
         case "cost" | "rows":
             if float(value) <= 0:
-                raise sql_error("22023", f"{name.upper()} must be positive")
+                raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"{name.upper()} must be positive")
             return {name: float(value)}
     return {name: value}
 
@@ -185,7 +192,9 @@ def _settings(
 
 def _check_arguments(function: FunctionDesc) -> None:
     if len(function.inputs) > ARGUMENTS_MAX:
-        raise sql_error("54023", f"functions cannot have more than {ARGUMENTS_MAX} arguments")
+        raise sql_error(
+            SqlState.TOO_MANY_ARGUMENTS, f"functions cannot have more than {ARGUMENTS_MAX} arguments"
+        )
     sides = [function.arguments] if function.language == "plpgsql" else [function.inputs, function.outputs]
     for side in sides:
         names = [argument.name for argument in side if argument.name]
@@ -218,7 +227,8 @@ def _check_types(function: FunctionDesc) -> None:
             is_sql and RECORD.oid in inputs
         ):
             raise sql_error(
-                "42P13" if is_sql else "0A000", f"{function.language} functions cannot use type {type_}"
+                SqlState.INVALID_FUNCTION_DEFINITION if is_sql else SqlState.FEATURE_NOT_SUPPORTED,
+                f"{function.language} functions cannot use type {type_}",
             )
 
 
@@ -236,7 +246,9 @@ def _same_signature(c: DdlContext, function: FunctionDesc) -> FunctionDesc | Non
 def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
     """Reject a replacement that would break callers of the old routine."""
     if old.kind != new.kind:
-        raise sql_error("42809", "cannot change routine kind", detail=f'"{old.name}" is a {old.kind}.')
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, "cannot change routine kind", detail=f'"{old.name}" is a {old.kind}.'
+        )
     if (old.result, old.returns_set, result_type(old)) != (new.result, new.returns_set, result_type(new)):
         raise _invalid("cannot change return type of existing function")
     for before, after in zip(old.inputs, new.inputs, strict=True):
@@ -274,18 +286,18 @@ def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bo
     if which.formals is None:
         found = [function for function in found if function.kind in kinds]
         if not found:
-            raise sql_error("42883", f'could not find a {word} named "{which.name}"')
+            raise sql_error(SqlState.UNDEFINED_FUNCTION, f'could not find a {word} named "{which.name}"')
         if any(_types(function.inputs) != _types(found[0].inputs) for function in found):
-            raise sql_error("42725", f'{word} name "{which.name}" is not unique')
+            raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'{word} name "{which.name}" is not unique')
         return found[0]
     given = [_typed(c, formal.type) for formal in which.formals if formal.mode != "o"]
     spelled = f"{which.name}({', '.join(argument_type(c.catalog, one) for one in given)})"
     for function in found:
         if _types(given) in (_types(function.inputs), function.procedure and _types(function.arguments)):
             if function.kind not in kinds:
-                raise sql_error("42809", f"{spelled} is not a {word}")
+                raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"{spelled} is not a {word}")
             return function
-    raise sql_error("42883", f"{word} {spelled} does not exist")
+    raise sql_error(SqlState.UNDEFINED_FUNCTION, f"{word} {spelled} does not exist")
 
 
 async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
@@ -298,7 +310,9 @@ async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
     changed = _with_options(c, found, node.options)
     other = _same_signature(c, changed)
     if other is not None and other.id != changed.id:
-        raise sql_error("42723", f"function {signature_of(c.catalog, other)} already exists")
+        raise sql_error(
+            SqlState.DUPLICATE_FUNCTION, f"function {signature_of(c.catalog, other)} already exists"
+        )
     c.apply([changed])
     return "COMMENT" if node.options[0].name == "comment" else f"ALTER {node.kind}"
 
@@ -313,7 +327,11 @@ async def drop_routines(c: DdlContext, node: DropRoutine) -> str:
                 c.acl_checker.must_own(function)
             found.append(Address(function.id))
         except SqlError as error:
-            if not node.if_exists or error.code not in ("42883", "42704", "3F000"):
+            if not node.if_exists or error.code not in (
+                SqlState.UNDEFINED_FUNCTION,
+                SqlState.UNDEFINED_OBJECT,
+                SqlState.INVALID_SCHEMA_NAME,
+            ):
                 raise
             c.note(f"{error.message}, skipping")
     await drop_objects(c, found, cascade=node.cascade)

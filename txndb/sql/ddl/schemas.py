@@ -26,6 +26,7 @@ from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 _KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATERIALIZED VIEW": TableDesc}
 
@@ -37,7 +38,7 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
     c.needs("schemas", node.pos)
     _must_not_be_reserved(name)
     if c.catalog.schema(name, c.info.database_id) is not None or name == "information_schema":
-        c.duplicate("42P06", f'schema "{name}"', node.if_not_exists)
+        c.duplicate(SqlState.DUPLICATE_SCHEMA, f'schema "{name}"', node.if_not_exists)
         return "CREATE SCHEMA"
     if name == "public":
         made = c.owned(SchemaDesc(0, name), owner.id)
@@ -52,7 +53,7 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
 def _must_not_be_reserved(name: str) -> None:
     if name.startswith("pg_"):
         detail = 'The prefix "pg_" is reserved for system schemas.'
-        raise sql_error("42939", f'unacceptable schema name "{name}"', detail=detail)
+        raise sql_error(SqlState.RESERVED_NAME, f'unacceptable schema name "{name}"', detail=detail)
 
 
 def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Relation | None:
@@ -61,11 +62,11 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
     if found is None:
         if name.schema is not None and not if_exists:
             c.find_schema(name.schema)
-        c.missing("42P01", f'relation "{name}"', if_exists)
+        c.missing(SqlState.UNDEFINED_TABLE, f'relation "{name}"', if_exists)
         return None
     is_filled = isinstance(found, TableDesc) and bool(found.query)
     if not isinstance(found, _KINDS[kind]) or is_filled != (kind == "MATERIALIZED VIEW"):
-        raise sql_error("42809", f'"{found.name}" is not a {kind.lower()}')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a {kind.lower()}')
     return found
 
 
@@ -97,7 +98,7 @@ def _rename_relation(c: DdlContext, node: ast.Rename) -> None:
         return
     if c.catalog.name_taken(c.info.database_id, schema_id, name):
         where = f' in schema "{node.new}"' if node.schema else ""
-        raise sql_error("42P07", f'relation "{name}" already exists{where}')
+        raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists{where}')
     moved = [replace(found, name=name, schema_id=schema_id)]
     if isinstance(found, TableDesc) and node.schema:  # owned sequences move with the table
         owned = (one for one in c.catalog.dependents(found.id) if isinstance(one, SequenceDesc))
@@ -109,7 +110,7 @@ def _rename_type(c: DdlContext, node: ast.Rename) -> None:
     found = find_type_named(c, node.name)
     name, schema_id = _new_place(c, found, node)
     if c.catalog.type(c.info.database_id, name, schema_id) is not None:
-        raise sql_error("42710", f'type "{name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists')
     c.apply([replace(found, name=name, schema_id=schema_id)])
 
 
@@ -122,7 +123,7 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
     if node.new == "public" and c.database.public_dropped:
         raise FeatureNotSupportedError("a schema cannot be renamed to public", position=node.pos)
     if c.catalog.schema(node.new, c.info.database_id) is not None or node.new == "information_schema":
-        raise sql_error("42P06", f'schema "{node.new}" already exists')
+        raise sql_error(SqlState.DUPLICATE_SCHEMA, f'schema "{node.new}" already exists')
     c.apply([replace(found, name=node.new)])
 
 
@@ -137,7 +138,7 @@ def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = Fa
     if kind in ("TYPE", "DOMAIN"):
         return find_type_named(c, name)
     if c.index(name) is not None:
-        raise sql_error("42809", f'"{name.name}" is an index')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is an index')
     return (kind == "TABLE" and c.relation(name)) or find_object(c, kind, name, if_exists=if_exists)
 
 
@@ -148,7 +149,7 @@ async def alter_owner(c: DdlContext, node: ast.Owner) -> str:
     if index:
         c.acl_checker.must_own(index[0])
         if find_role(c, node.role).id != index[0].owner_id:
-            c.warn(f'cannot change owner of index "{name.name}"', "42809")
+            c.warn(f'cannot change owner of index "{name.name}"', SqlState.WRONG_OBJECT_TYPE)
     elif (found := find_owned(c, node.kind, name, if_exists=node.if_exists)) is not None:
         hand_over(c, found, find_role(c, node.role))
     return f"ALTER {node.kind}"
@@ -168,7 +169,7 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
             c.apply([_comment_column(c, node.name, text)])
         case "INDEX":
             if (index := c.index(node.name)) is None:
-                raise sql_error("42P01", f'relation "{node.name}" does not exist')
+                raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{node.name}" does not exist')
             c.apply([index[0].with_index(replace(index[1], comment=text))])
         case _:
             found = (find_object if node.kind in _KINDS else find_owned)(c, node.kind, node.name)
@@ -181,7 +182,7 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
 
 def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     if len(name.parts) < 2:
-        raise sql_error("42601", "column name must be qualified")
+        raise sql_error(SqlState.SYNTAX_ERROR, "column name must be qualified")
     relation = ast.Name(name.parts[:-1], pos=name.pos)
     found = c.relation(relation)
     type_ = None if found else find_stored_type(CatalogContext(c.catalog, c.info), relation.parts)
@@ -190,9 +191,9 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     if type_ is not None and type_.composite:
         return _with_column(type_, name.name, text)
     if found is None:
-        raise sql_error("42P01", f'relation "{relation}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{relation}" does not exist')
     if isinstance(found, SequenceDesc):
-        raise sql_error("42809", f'cannot set comment on relation "{found.name}"')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'cannot set comment on relation "{found.name}"')
     return _with_column(found, name.name, text)
 
 
@@ -212,4 +213,6 @@ def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descript
             return table.with_index(replace(index, comment=text))
     if node.name.name in table.constraint_names:
         return table.with_constraint(node.name.name, comment=text)
-    raise sql_error("42704", f'constraint "{node.name.name}" for table "{table.name}" does not exist')
+    raise sql_error(
+        SqlState.UNDEFINED_OBJECT, f'constraint "{node.name.name}" for table "{table.name}" does not exist'
+    )

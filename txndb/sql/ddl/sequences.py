@@ -19,6 +19,7 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.types.core import format_type
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
@@ -79,10 +80,13 @@ def sequence_state(c: DdlContext) -> SequenceState:
 
 def _check_position(sequence: SequenceDesc, value: int, what: str = "RESTART") -> None:
     if value < sequence.lowest:
-        raise sql_error("22023", f"{what} value ({value}) cannot be less than MINVALUE ({sequence.lowest})")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f"{what} value ({value}) cannot be less than MINVALUE ({sequence.lowest})",
+        )
     if value > sequence.max_value:
         message = f"{what} value ({value}) cannot be greater than MAXVALUE ({sequence.max_value})"
-        raise sql_error("22023", message)
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
 
 
 def _link_owner_column(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
@@ -130,10 +134,12 @@ def with_options(
     if options.type is not None:
         type_oid = resolve_type_name(c.statement(), options.type).oid
         if type_oid not in LIMITS:
-            raise sql_error("22023", "sequence type must be smallint, integer, or bigint")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, "sequence type must be smallint, integer, or bigint"
+            )
     increment = sequence.increment if options.increment is None else options.increment
     if increment == 0:
-        raise sql_error("22023", "INCREMENT must not be zero")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "INCREMENT must not be zero")
     widest = LIMITS[type_oid]
     highest, lowest = sequence.max_value, sequence.min_value
     if new or options.no_max_value:
@@ -171,13 +177,13 @@ def _check(made: SequenceDesc) -> None:
     for word, limit in (("MAXVALUE", made.max_value), ("MINVALUE", made.lowest)):
         if not -LIMITS[made.type_oid] - 1 <= limit <= LIMITS[made.type_oid]:
             message = f"{word} ({limit}) is out of range for sequence data type {format_type(made.type_oid)}"
-            raise sql_error("22023", message)
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     if made.lowest >= made.max_value:
         message = f"MINVALUE ({made.lowest}) must be less than MAXVALUE ({made.max_value})"
-        raise sql_error("22023", message)
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     _check_position(made, made.start, "START")
     if made.cache < 1:
-        raise sql_error("22023", f"CACHE ({made.cache}) must be greater than zero")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"CACHE ({made.cache}) must be greater than zero")
 
 
 def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> SequenceDesc:
@@ -188,12 +194,17 @@ def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> S
         return replace(made, owner_table_id=0, owner_position=-1)
     if len(owner) < 2:
         raise sql_error(
-            "42601", "invalid OWNED BY option", hint="Specify OWNED BY table.column or OWNED BY NONE."
+            SqlState.SYNTAX_ERROR,
+            "invalid OWNED BY option",
+            hint="Specify OWNED BY table.column or OWNED BY NONE.",
         )
     table = find_object(c, "TABLE", ast.Name(owner[:-1]))
     assert isinstance(table, TableDesc)
     if table.owner_id != made.owner_id:
-        raise sql_error("55000", "sequence must have same owner as table it is linked to")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "sequence must have same owner as table it is linked to",
+        )
     column = table.column(owner[-1])
     if column is None:
         raise undefined_column(table.name, owner[-1])

@@ -26,6 +26,7 @@ from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
 from txndb.sql.types.core import BPCHAR
 from txndb.sql.types.ordering import key_form
+from txndb.sqlstate import SqlState
 
 
 def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> tuple[TableDesc, bytes, bytes]:
@@ -33,7 +34,7 @@ def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> t
     if kind == "INDEX":
         found = catalog.index(*place_of(catalog, info, name))
         if found is None:
-            raise sql_error("42704", f'index "{name}" does not exist', position=name.pos)
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'index "{name}" does not exist', position=name.pos)
         table, index = found
     else:
         table = find_table(catalog, info, name)
@@ -51,7 +52,9 @@ def split_keys(
     place = decode_table_prefix(start)
     assert place is not None
     if any(inverted.id == place[1] for inverted in codec.inverted):
-        raise sql_error("0A000", "an inverted index cannot be split at values", position=node.pos)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "an inverted index cannot be split at values", position=node.pos
+        )
     index = codec.index_codec(place[1])
     keys: list[bytes] = []
     for action in node.actions:
@@ -59,7 +62,9 @@ def split_keys(
         for row in action.rows:
             if len(row) > len(index.columns):
                 raise sql_error(
-                    "42601", "SPLIT AT has more values than the index has columns", position=node.pos
+                    SqlState.SYNTAX_ERROR,
+                    "SPLIT AT has more values than the index has columns",
+                    position=node.pos,
                 )
             st = BindContext(catalog, info, virtual, [], x.env)
             binder = ExprBinder(st, Scope(), no_rows, clause="SPLIT AT")

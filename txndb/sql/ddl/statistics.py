@@ -17,6 +17,7 @@ from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.plan.expr import Col
+from txndb.sqlstate import SqlState
 
 COLUMNS_MAX: Final = 8
 TARGET_MAX: Final = 10_000
@@ -48,22 +49,24 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
         )
         c.apply([replace(table, statistics=(*table.statistics, made))])
     else:
-        c.duplicate("42710", f'statistics object "{name}"', node.if_not_exists)
+        c.duplicate(SqlState.DUPLICATE_OBJECT, f'statistics object "{name}"', node.if_not_exists)
     return "CREATE STATISTICS"
 
 
 def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definition:
     """Return the definition of the listed items: columns in table order, then expressions."""
     if len(node.exprs) > COLUMNS_MAX:
-        raise sql_error("54011", f"cannot have more than {COLUMNS_MAX} columns in statistics")
+        raise sql_error(
+            SqlState.TOO_MANY_COLUMNS, f"cannot have more than {COLUMNS_MAX} columns in statistics"
+        )
     binder = row_binder(c.statement(), table, "statistics expressions")
     bound = {expr: binder.bind(expr) for expr in node.exprs}
     if unknown := set(node.kinds) - set(_KINDS):
-        raise sql_error("42601", f'unrecognized statistics kind "{min(unknown)}"')
+        raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized statistics kind "{min(unknown)}"')
     if len(bound) < len(node.exprs):
-        raise sql_error("42701", "a column or expression is there twice in the statistics")
+        raise sql_error(SqlState.DUPLICATE_COLUMN, "a column or expression is there twice in the statistics")
     if len(bound) == 1 and isinstance(node.exprs[0], ast.ColumnRef):
-        raise sql_error("42P17", "extended statistics require at least 2 columns")
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "extended statistics require at least 2 columns")
     exprs = sorted(
         bound, key=lambda expr: one.id if isinstance(one := bound[expr], Col) else table.next_position
     )
@@ -79,7 +82,7 @@ async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
             left = [_changed(c, table, one, node) if one is old else one for one in table.statistics]
             c.apply([replace(table, statistics=tuple(filter(None, left)))])
         else:
-            c.missing("42704", f'statistics object "{name}"', node.if_exists)
+            c.missing(SqlState.UNDEFINED_OBJECT, f'statistics object "{name}"', node.if_exists)
     return {"COMMENT": "COMMENT", "DROP": "DROP STATISTICS"}.get(node.verb, "ALTER STATISTICS")
 
 
@@ -89,11 +92,11 @@ def _changed(
     match node.verb, node.value:
         case "RENAME", str(name):
             if _find(c, [_schema(c, table)], name):
-                raise sql_error("42710", f'statistics object "{name}" already exists')
+                raise sql_error(SqlState.DUPLICATE_OBJECT, f'statistics object "{name}" already exists')
             return replace(old, name=name)
         case "SET", int(target):
             if target < -1:
-                raise sql_error("22023", f"statistics target {target} is too low")
+                raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"statistics target {target} is too low")
             return replace(old, target=min(target, TARGET_MAX))
         case "COMMENT", str(text):
             return replace(old, comment=text)

@@ -12,6 +12,7 @@ from txndb.sql.catalog.descriptors import SchemaDesc
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 PREFIX = "pg_temp_"
 
@@ -28,12 +29,14 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str = "PERMANEN
         return target_schema_id(c.catalog, c.info, name)
     if name.schema not in (None, "pg_temp"):
         raise sql_error(
-            "42P16", "cannot create temporary relation in non-temporary schema", position=name.pos
+            SqlState.INVALID_TABLE_DEFINITION,
+            "cannot create temporary relation in non-temporary schema",
+            position=name.pos,
         )
     c.needs("temporary tables", name.pos)
     if not c.acl_checker.has(c.database, TEMPORARY):
         message = f'permission denied to create temporary tables in database "{c.info.database}"'
-        raise sql_error("42501", message, position=name.pos)
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, message, position=name.pos)
     schema_name = own_schema(c.info)
     found = c.catalog.schema(schema_name, c.info.database_id)
     if found is None:

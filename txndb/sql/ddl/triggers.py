@@ -22,6 +22,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import TRIGGER
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 Owner = TypeVar("Owner", bound=TableDesc | ViewDesc)
@@ -30,9 +31,11 @@ Owner = TypeVar("Owner", bound=TableDesc | ViewDesc)
 def _relation(c: DdlContext, name: ast.Name) -> TableDesc | ViewDesc:
     found = c.statement().find_relation(replace(name, pos=0))
     if isinstance(found, VirtualTable):
-        raise sql_error("42501", f'permission denied: "{found.name}" is a system catalog')
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied: "{found.name}" is a system catalog'
+        )
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
-        raise sql_error("42809", f'relation "{found.name}" cannot have triggers')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'relation "{found.name}" cannot have triggers')
     return found
 
 
@@ -40,14 +43,16 @@ def _trigger(owner: TableDesc | ViewDesc, name: str) -> TriggerDesc:
     for trigger in owner.triggers:
         if trigger.name == name:
             return trigger
-    raise sql_error("42704", f'trigger "{name}" for table "{owner.name}" does not exist')
+    raise sql_error(SqlState.UNDEFINED_OBJECT, f'trigger "{name}" for table "{owner.name}" does not exist')
 
 
 def with_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
     """Return the relation with a trigger added or replaced. Raise 42710 if another trigger has its name."""
     others = without_trigger(owner, trigger).triggers
     if any(other.name == trigger.name for other in others):
-        raise sql_error("42710", f'trigger "{trigger.name}" for relation "{owner.name}" already exists')
+        raise sql_error(
+            SqlState.DUPLICATE_OBJECT, f'trigger "{trigger.name}" for relation "{owner.name}" already exists'
+        )
     return replace(owner, triggers=tuple(sorted((*others, trigger), key=lambda one: one.name)))
 
 
@@ -96,10 +101,10 @@ def _function(c: DdlContext, name: ast.Name) -> FunctionDesc | None:
         c.needs(f"triggers with {name.name}", name.pos, Since.BUILT_IN_TRIGGERS)
         return None
     if found is None:
-        raise sql_error("42883", f"function {name}() does not exist")
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, f"function {name}() does not exist")
     c.acl_checker.must_have(found, lists.EXECUTE)
     if found.result.type_oid != TRIGGER.oid:
-        raise sql_error("42P17", f"function {name} must return type trigger")
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, f"function {name} must return type trigger")
     return found
 
 
@@ -107,7 +112,7 @@ def _positions(owner: TableDesc | ViewDesc, names: Sequence[str]) -> tuple[int, 
     for name in names:
         column_of(owner, name)
         if names.count(name) > 1:
-            raise sql_error("42701", f'column "{name}" specified more than once')
+            raise sql_error(SqlState.DUPLICATE_COLUMN, f'column "{name}" specified more than once')
     return tuple(column_of(owner, name).position for name in names)
 
 
@@ -115,10 +120,14 @@ def _check_kind(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:
     instead, truncates = node.timing == "INSTEAD", "TRUNCATE" in node.events
     if isinstance(owner, TableDesc) and instead:
         raise sql_error(
-            "42809", f'"{owner.name}" is a table', detail="Tables cannot have INSTEAD OF triggers."
+            SqlState.WRONG_OBJECT_TYPE,
+            f'"{owner.name}" is a table',
+            detail="Tables cannot have INSTEAD OF triggers.",
         )
     if isinstance(owner, ViewDesc) and (truncates or node.transitions or (node.for_each_row and not instead)):
-        raise sql_error("42809", f'"{owner.name}" is a view', detail="Views cannot have such triggers.")
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f'"{owner.name}" is a view', detail="Views cannot have such triggers."
+        )
     if truncates and node.for_each_row:
         raise FeatureNotSupportedError("TRUNCATE FOR EACH ROW triggers are not supported")
     if instead and (not node.for_each_row or node.when or node.columns):
@@ -132,16 +141,23 @@ def _check_kind(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:
 def _check_transitions(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:
     for side, _ in node.transitions:
         if node.timing != "AFTER":
-            raise sql_error("42P17", "transition table name can only be specified for an AFTER trigger")
+            raise sql_error(
+                SqlState.INVALID_OBJECT_DEFINITION,
+                "transition table name can only be specified for an AFTER trigger",
+            )
         if len(node.events) > 1 or node.columns or "TRUNCATE" in node.events:
             raise FeatureNotSupportedError(
                 "transition tables need one event, which has rows and no column list"
             )
         if node.events[0] == _WITHOUT[side]:
-            raise sql_error("42P17", f"{side.upper()} TABLE cannot be specified for {node.events[0]}")
+            raise sql_error(
+                SqlState.INVALID_OBJECT_DEFINITION,
+                f"{side.upper()} TABLE cannot be specified for {node.events[0]}",
+            )
     if len(set(dict(node.transitions).values())) < len(node.transitions):
         raise sql_error(
-            "42P17", f'the transition tables of "{owner.name}" must be different, and named differently'
+            SqlState.INVALID_OBJECT_DEFINITION,
+            f'the transition tables of "{owner.name}" must be different, and named differently',
         )
 
 
@@ -159,10 +175,10 @@ def _check_when(c: DdlContext, owner: TableDesc | ViewDesc, node: CreateTrigger,
             side, *column = name.parts[-2:] if isinstance(name, ast.ColumnRef) else name.qualifier
             if not node.for_each_row or _WITHOUT[side] in node.events:
                 message = f"this trigger's WHEN condition cannot reference {side.upper()} values"
-                raise sql_error("42P17", message, position=name.pos)
+                raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message, position=name.pos)
             if (node.timing, side) == ("BEFORE", "new") and generated.intersection(column or generated):
                 message = "BEFORE trigger's WHEN condition cannot reference NEW generated columns"
-                raise sql_error("42P17", message, position=name.pos)
+                raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message, position=name.pos)
 
 
 async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
@@ -171,7 +187,7 @@ async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
         c.acl_checker.must_own(owner)
         c.apply([without_trigger(owner, _trigger(owner, node.name))])
     except SqlError as error:
-        if not node.if_exists or error.code not in ("42P01", "42704"):
+        if not node.if_exists or error.code not in (SqlState.UNDEFINED_TABLE, SqlState.UNDEFINED_OBJECT):
             raise
         c.note(f"{error.message}, skipping")
     return "DROP TRIGGER"

@@ -13,6 +13,7 @@ from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 LABEL_BYTES_MAX = 63
 GAP = 1 << 32
@@ -24,7 +25,7 @@ def new_type_place(c: DdlContext, name: ast.Name) -> tuple[int, int, str]:
     must_be_here(c.info, name)
     here, schema_id = c.info.database_id, target_schema_id(c.catalog, c.info, name)
     if c.catalog.type(here, name.name, schema_id) or c.catalog.relation(here, name.name, schema_id):
-        raise sql_error("42710", f'type "{name.name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name.name}" already exists')
     return here, schema_id, name.name
 
 
@@ -35,7 +36,7 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
         _check_label(label)
         if label in node.labels[:at]:
             raise sql_error(
-                "23505",
+                SqlState.UNIQUE_VIOLATION,
                 'duplicate key value violates unique constraint "pg_enum_typid_label_index"',
                 detail=f"Key (enumtypid, enumlabel)=({node.name.name}, {label}) already exists.",
             )
@@ -47,7 +48,7 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
 def _check_label(label: str) -> None:
     if len(label.encode()) > LABEL_BYTES_MAX:
         detail = f"Labels must be {LABEL_BYTES_MAX} bytes or less."
-        raise sql_error("42602", f'invalid enum label "{label}"', detail=detail)
+        raise sql_error(SqlState.INVALID_NAME, f'invalid enum label "{label}"', detail=detail)
 
 
 def maybe_type(c: DdlContext, name: ast.Name) -> TypeDesc | None:
@@ -63,26 +64,26 @@ def find_type_named(c: DdlContext, name: ast.Name) -> TypeDesc:
         return found
     for schema in c.info.schemas_to_search(c.catalog, name.schema) if name.schema else ():
         if c.catalog.schema(schema, c.info.database_id) is None:
-            raise sql_error("3F000", f'schema "{name.schema}" does not exist')
-    raise sql_error("42704", f'type "{name}" does not exist')
+            raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.schema}" does not exist')
+    raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{name}" does not exist')
 
 
 async def alter_enum(c: DdlContext, node: ast.AlterEnum) -> str:
     """Run ALTER TYPE … ADD VALUE or RENAME VALUE."""
     found = find_type_named(c, node.name)
     if found.base_oid or found.composite:
-        raise sql_error("42809", f"{found.name} is not an enum")
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"{found.name} is not an enum")
     names = [label.name for label in found.labels]
     if node.old is not None:
         if node.old not in names:
-            raise sql_error("22023", f'"{node.old}" is not an existing enum label')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'"{node.old}" is not an existing enum label')
         if node.value in names:
-            raise sql_error("42710", f'enum label "{node.value}" already exists')
+            raise sql_error(SqlState.DUPLICATE_OBJECT, f'enum label "{node.value}" already exists')
         labels = [
             replace(label, name=node.value) if label.name == node.old else label for label in found.labels
         ]
     elif node.value in names:
-        c.duplicate("42710", f'enum label "{node.value}"', node.if_not_exists)
+        c.duplicate(SqlState.DUPLICATE_OBJECT, f'enum label "{node.value}"', node.if_not_exists)
         return "ALTER TYPE"
     else:
         labels = _with_label(found, node)
@@ -97,10 +98,15 @@ def _with_label(found: TypeDesc, node: ast.AlterEnum) -> list[EnumLabel]:
     if node.neighbor is not None:
         at = next((i for i, label in enumerate(labels) if label.name == node.neighbor), -1)
         if at < 0:
-            raise sql_error("22023", f'"{node.neighbor}" is not an existing enum label')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'"{node.neighbor}" is not an existing enum label'
+            )
         at += not node.before
     low = labels[at - 1].number if at else labels[0].number - 2 * GAP if labels else 0
     high = labels[at].number if at < len(labels) else low + 2 * GAP
     if high - low < 2:
-        raise sql_error("54000", f'there is no room for another label at this place of type "{found.name}"')
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            f'there is no room for another label at this place of type "{found.name}"',
+        )
     return [*labels[:at], EnumLabel((low + high) // 2, node.value), *labels[at:]]

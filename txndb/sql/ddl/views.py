@@ -23,6 +23,7 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.types.core import TEXT, UNKNOWN, SqlType, element_of
+from txndb.sqlstate import SqlState
 
 
 def _columns(
@@ -30,11 +31,11 @@ def _columns(
 ) -> list[ColumnDesc]:
     """Build the columns for a query's output. Raise 42601 for too many names, or 42701 for a duplicate."""
     if len(given) > len(names):
-        raise sql_error("42601", f"{what} specifies more column names than columns")
+        raise sql_error(SqlState.SYNTAX_ERROR, f"{what} specifies more column names than columns")
     names = [*given, *names[len(given) :]]
     for at, name in enumerate(names):
         if name in names[:at]:
-            raise sql_error("42701", f'column "{name}" specified more than once')
+            raise sql_error(SqlState.DUPLICATE_COLUMN, f'column "{name}" specified more than once')
     return [
         column_for(c, at, name, TEXT.with_collation(type_.collation) if type_.oid == UNKNOWN.oid else type_)
         for at, (name, type_) in enumerate(zip(names, types, strict=True))
@@ -56,9 +57,9 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     old = c.catalog.relation(c.info.database_id, name, schema_id)
     if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
         if not node.or_replace:
-            raise sql_error("42P07", f'relation "{name}" already exists')
+            raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists')
         if not isinstance(old, ViewDesc):
-            raise sql_error("42809", f'"{name}" is not a view')
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name}" is not a view')
         c.acl_checker.must_own(old)
         _check_replacement(old, columns)
     view_id, comment = (old.id, old.comment) if old else (await c.new_ids(1), "")
@@ -74,7 +75,9 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
             acl=old.acl,
         )
     if made.id in st.relations:
-        raise sql_error("42P17", f'infinite recursion detected in rules for relation "{name}"')
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION, f'infinite recursion detected in rules for relation "{name}"'
+        )
     c.apply([made])
     c.apply([replace(made, writable=_writable(c, made))])
     return "CREATE VIEW"
@@ -92,7 +95,7 @@ def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
 def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> str:
     """Return the view's persistence. A view that uses a temporary relation is temporary."""
     if node.persistence == "UNLOGGED":
-        raise sql_error("42601", "views cannot be unlogged because they do not have storage")
+        raise sql_error(SqlState.SYNTAX_ERROR, "views cannot be unlogged because they do not have storage")
     own = c.catalog.schema(c.info.temporary, c.info.database_id) if c.info.temporary else None
     if (
         own
@@ -107,16 +110,18 @@ def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> st
 def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
     """Reject a replacement that would break readers of the old view."""
     if len(columns) < len(old.columns):
-        raise sql_error("42P16", "cannot drop columns from view")
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "cannot drop columns from view")
     for before, after in zip(old.columns, columns, strict=False):
         if before.name != after.name:
             raise sql_error(
-                "42P16",
+                SqlState.INVALID_TABLE_DEFINITION,
                 f'cannot change name of view column "{before.name}" to "{after.name}"',
                 hint="Use ALTER VIEW ... RENAME COLUMN ... to change name of view column instead.",
             )
         if (before.type_oid, before.typmod) != (after.type_oid, after.typmod):
-            raise sql_error("42P16", f'cannot change data type of view column "{before.name}"')
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION, f'cannot change data type of view column "{before.name}"'
+            )
 
 
 # --- tables from queries
@@ -124,7 +129,7 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
 
 async def create_table_as(c: DdlContext, node: ast.CreateTableAs) -> str:
     if node.on_commit and node.persistence != "TEMPORARY":
-        raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "ON COMMIT can only be used on temporary tables")
     schema_id = await schema_for(c, node.name, node.persistence)
     made = await _make(c, schema_id, node, "CREATE TABLE AS")
     if made is None:
@@ -144,7 +149,9 @@ async def _make(
     columns = _columns(c, [o.name for o in output], [o.type for o in output], node.columns, what)
     for column in columns:
         if (element_of(type_ := column_type(column)) or type_).category == "P":
-            raise sql_error("42P16", f'column "{column.name}" has pseudo-type {type_}')
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION, f'column "{column.name}" has pseudo-type {type_}'
+            )
     columns = [
         replace(column, fields=stored_fields(c.catalog, column.type_oid), domain_id=made.domain_id)
         for column, made in zip(columns, output, strict=True)
@@ -207,10 +214,19 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
 
 def _check_concurrent_refresh(view: TableDesc, node: ast.Refresh) -> None:
     if not view.populated:
-        raise sql_error("0A000", "CONCURRENTLY cannot be used when the materialized view is not populated")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "CONCURRENTLY cannot be used when the materialized view is not populated",
+        )
     if not node.with_data:
-        raise sql_error("42601", "CONCURRENTLY and WITH NO DATA options cannot be used together")
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "CONCURRENTLY and WITH NO DATA options cannot be used together"
+        )
     plain = {column.position for column in view.columns if not column.hidden}
     if not any(one.unique and one.where < 0 and plain.issuperset(one.columns) for one in view.indexes):
         hint = "Create a unique index with no WHERE clause on one or more columns of the materialized view."
-        raise sql_error("55000", f'cannot refresh materialized view "{view.name}" concurrently', hint=hint)
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'cannot refresh materialized view "{view.name}" concurrently',
+            hint=hint,
+        )

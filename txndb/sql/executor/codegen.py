@@ -73,6 +73,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 Row = tuple[Any, ...]
@@ -524,7 +525,9 @@ class Codegen:
         try:
             return define("\n".join(lines), self.namespace, "f")
         except (SyntaxError, MemoryError, RecursionError):
-            raise sql_error("54001", "expression is too complex", detail="It is nested too deeply.") from None
+            raise sql_error(
+                SqlState.STATEMENT_TOO_COMPLEX, "expression is too complex", detail="It is nested too deeply."
+            ) from None
 
 
 def cannot_fail(cast: Call) -> bool:

@@ -26,6 +26,7 @@ from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.triggers import fire_deferred
 from txndb.sql.executor.writer import in_turns, read_index_values, txn_of, unique_violation
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 
@@ -105,7 +106,7 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
     try:
         await check_children(at_once, old, new, x)
     except SqlError as error:
-        if error.code != "23503":
+        if error.code != SqlState.FOREIGN_KEY_VIOLATION:
             raise
         await check_children(at_once, *_current_versions(codec, old, new, x), x)
 

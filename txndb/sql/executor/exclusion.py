@@ -22,6 +22,7 @@ from txndb.sql.executor.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
 from txndb.sql.types.ordering import group_key
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, Txn
 
 Entry = tuple[bool, Row]
@@ -105,7 +106,7 @@ class Exclusion:
         names = ", ".join(table.column_at(position).name for position in index.columns)
         new, old = (", ".join(map(partial(value_text, self._codec), index.columns, one)) for one in pair)
         return sql_error(
-            "23P01",
+            SqlState.EXCLUSION_VIOLATION,
             f'conflicting key value violates exclusion constraint "{index.name}"',
             detail=f"Key ({names})=({new}) conflicts with existing key ({names})=({old}).",
             **table_fields(table),
@@ -120,5 +121,7 @@ def comparison(operator: str, type_: SqlType) -> Callable[[Any, Any], Any]:
         return lambda a, b: (form(a) == form(b)) == (operator == "=")
     found = builtin.resolve_operator(operator, type_, type_)
     if operator not in ("&&", "-|-") or found.result.oid != BOOL.oid:
-        raise sql_error("42809", f"operator {operator} cannot be used in an exclusion constraint")
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f"operator {operator} cannot be used in an exclusion constraint"
+        )
     return found.fn

@@ -54,6 +54,7 @@ from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
 from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, Txn
 
 KEYS_AT_ONCE: Final = 2048
@@ -164,7 +165,7 @@ class Reference:
     def _violation(self, detail: str) -> SqlError:
         table = self.child.table
         return sql_error(
-            "23503",
+            SqlState.FOREIGN_KEY_VIOLATION,
             f'insert or update on table "{table.name}" violates foreign key constraint "{self.desc.name}"',
             detail=detail,
             **table_fields(table),
@@ -182,7 +183,7 @@ class Reference:
         names, values = _named(self.parent, self.desc.referenced, row)
         child, parent = self.child.table.name, self.parent.table.name
         return sql_error(
-            "23503",
+            SqlState.FOREIGN_KEY_VIOLATION,
             f'update or delete on table "{parent}" violates foreign key constraint "{self.desc.name}" '
             f'on table "{child}"',
             detail=f'Key ({names})=({values}) is still referenced from table "{child}".',

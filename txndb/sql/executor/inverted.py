@@ -18,6 +18,7 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.types import gin_keys, range_keys
 from txndb.sql.types.core import type_by_oid
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Span
 
 PRESENT: Final = b"\x01"
@@ -50,7 +51,10 @@ class InvertedCodec(EntryCodec):
         self._types = [type_by_oid(table.column_at(position).type_oid) for position in index.columns]
         self._families = [one.family for one in index.classes]
         if any(column_type(table.column_at(position)).is_nondeterministic for position in index.columns):
-            raise sql_error("0A000", "nondeterministic collations are not supported for inverted indexes")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                "nondeterministic collations are not supported for inverted indexes",
+            )
         self._terms = list(map(gin_keys.terms_of, self._families, self._types))
 
     def _start(self, place: int, term: bytes) -> bytes:

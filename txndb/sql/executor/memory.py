@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 from txndb.errors import sql_error
 from txndb.limits import NodeLimits
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
+from txndb.sqlstate import SqlState
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
 """An operator that holds less than this never spills: a file for a few rows would free little memory."""
@@ -224,7 +225,7 @@ class ResidentRows:
             self._count(batch := self._pending.pop())
             if self._bytes > self._limit:
                 raise sql_error(
-                    "53200",
+                    SqlState.OUT_OF_MEMORY,
                     f"out of memory: {self._what} takes more than {self._limit} bytes",
                     hint="Use fewer or narrower rows, or start the node with a higher --limit statement_memory_bytes.",
                 )

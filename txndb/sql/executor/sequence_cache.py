@@ -25,6 +25,7 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
@@ -90,7 +91,8 @@ class Counter(msgspec.Struct, frozen=True):
             if not sequence.cycle:
                 which = "maximum" if step > 0 else "minimum"
                 raise sql_error(
-                    "2200H", f'nextval: reached {which} value of sequence "{sequence.name}" ({far})'
+                    SqlState.SEQUENCE_GENERATOR_LIMIT_EXCEEDED,
+                    f'nextval: reached {which} value of sequence "{sequence.name}" ({far})',
                 )
             first = near
         count = max(1, min(count, (far - first) // step // SHARES))

@@ -18,6 +18,7 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT8, OID, REGCLASS
+from txndb.sqlstate import SqlState
 
 
 class SequenceState:
@@ -99,8 +100,8 @@ def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -
     if not isinstance(found, SequenceDesc):
         name = getattr(found, "name", None)
         if name is None:
-            raise sql_error("42P01", f"could not open relation with OID {oid}")
-        raise sql_error("42809", f'"{name}" is not a sequence')
+            raise sql_error(SqlState.UNDEFINED_TABLE, f"could not open relation with OID {oid}")
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name}" is not a sequence')
     context.must_have(found, any_of)
     return found
 
@@ -110,7 +111,9 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
     if info.parameters is not None and info.parameters.show("transaction_read_only") == "on":
         temporary = context.catalog.schema(info.temporary, info.database_id)
         if temporary is None or temporary.id != sequence.schema_id:
-            raise sql_error("25006", f"cannot execute {function}() in a read-only transaction")
+            raise sql_error(
+                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {function}() in a read-only transaction"
+            )
     if info.running is not None:
         info.running.uses_sequences = True
     return sequence
@@ -124,7 +127,10 @@ def _currval(context: CatalogContext, oid: int) -> int:
     sequence = _sequence(context, oid)
     value = _state(context).current.get(sequence.id)
     if value is None:
-        raise sql_error("55000", f'currval of sequence "{sequence.name}" is not yet defined in this session')
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'currval of sequence "{sequence.name}" is not yet defined in this session',
+        )
     return value
 
 
@@ -132,7 +138,9 @@ def _lastval(context: CatalogContext) -> int:
     state = _state(context)
     value = None if state.last is None else state.current[state.last]
     if value is None:
-        raise sql_error("55000", "lastval is not yet defined in this session")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "lastval is not yet defined in this session"
+        )
     if isinstance(last := context.catalog.by_id(state.last or 0), SequenceDesc):
         context.must_have(last, SELECT + USAGE)
     return value
@@ -165,7 +173,7 @@ def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) 
 
 def _out_of_bounds(sequence: SequenceDesc, value: int) -> SqlError:
     return sql_error(
-        "22003",
+        SqlState.NUMERIC_VALUE_OUT_OF_RANGE,
         f'setval: value {value} is out of bounds for sequence "{sequence.name}" '
         f"({sequence.lowest}..{sequence.max_value})",
     )

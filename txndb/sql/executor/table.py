@@ -37,6 +37,7 @@ from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.access_paths import stored_positions
 from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
+from txndb.sqlstate import SqlState
 
 Row = tuple[Any, ...]
 
@@ -107,7 +108,7 @@ class IndexCodec:
 
     def refuse_outdated(self, *_: object) -> NoReturn:
         raise sql_error(
-            "55000",
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
             f'index "{self.index.name}" was built with another version of its collation',
             detail=f"Its keys were made by {self.index.collation_fingerprint or 'another ICU library'}.",
             hint="Give all nodes the same version of ICU, and then run REINDEX DATABASE.",

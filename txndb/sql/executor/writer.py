@@ -31,6 +31,7 @@ from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, Txn
 
 Write = tuple[bytes, bytes]
@@ -43,9 +44,14 @@ INVERTED_AT_ONCE = 32
 
 def size_check(key: bytes, value: bytes) -> None:
     if len(key) > KEY_BYTES_MAX:
-        raise sql_error("54000", f"index row size {len(key)} exceeds maximum {KEY_BYTES_MAX}")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"index row size {len(key)} exceeds maximum {KEY_BYTES_MAX}"
+        )
     if len(value) > ROW_BYTES_MAX:
-        raise sql_error("54000", f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}",
+        )
 
 
 class Constraints:
@@ -122,7 +128,7 @@ class Constraints:
                 what = "partition constraint" if name == PARTITION_CHECK else f'check constraint "{name}"'
                 table = self.codec.table.name
                 raise sql_error(
-                    "23514",
+                    SqlState.CHECK_VIOLATION,
                     f'new row for relation "{table}" violates {what}',
                     detail=self._failing(bad[0]),
                     **table_fields(self.codec.table),
@@ -132,7 +138,7 @@ class Constraints:
     def _null(self, row: Row, name: str) -> SqlError:
         table = self.codec.table.name
         return sql_error(
-            "23502",
+            SqlState.NOT_NULL_VIOLATION,
             f'null value in column "{name}" of relation "{table}" violates not-null constraint',
             detail=self._failing(row),
             **table_fields(self.codec.table),
@@ -163,7 +169,7 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
     names = ", ".join(table.column_at(p).name for p in index.columns)
     values = ", ".join(value_text(codec, p, row[p]) for p in index.columns)
     return sql_error(
-        "23505",
+        SqlState.UNIQUE_VIOLATION,
         f'duplicate key value violates unique constraint "{index.name}"',
         detail=f"Key ({names})=({values}) already exists.",
         **table_fields(table),

@@ -8,6 +8,7 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.types.core import ACLITEM, BOOL, array_of
+from txndb.sqlstate import SqlState
 
 _NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
 _ITEM: Final = re.compile(rf"{_NAME}=((?:[arwdDxtXUCTc]\*?)*)/{_NAME}")
@@ -17,7 +18,9 @@ def split_item(item: object) -> tuple[str, list[str], str]:
     """Return the grantee, the privileges and the grantor. A privilege is a letter, with * for the grant option."""
     found = _ITEM.fullmatch(str(item))
     if found is None:
-        raise sql_error("22P02", f'invalid input syntax for type aclitem: "{item}"')
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type aclitem: "{item}"'
+        )
     grantee, grantor = (
         name[1:-1].replace('""', '"') if name[:1] == '"' else name for name in found.group(1, 3)
     )

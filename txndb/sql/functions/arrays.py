@@ -45,6 +45,7 @@ from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.ordering import Key, elements, group_key, lower_bounds, sort_key
 from txndb.sql.types.text import strings
 from txndb.sql.types.textio import text_formatter
+from txndb.sqlstate import SqlState
 
 ELEMENTS_MAX: Final = 16 * 1024 * 1024
 """The size limit of computed arrays. A query that keeps doubling one must not fill the node's memory."""
@@ -85,7 +86,9 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
     if not a or not b:
         return a or b
     if len(a) + len(b) > ELEMENTS_MAX:
-        raise sql_error("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
+        )
     sizes_a, sizes_b = _dimensions(a), _dimensions(b)
     if sizes_a[1:] == sizes_b[1:]:
         return with_bounds(a + b, lower_bounds(a))
@@ -100,7 +103,7 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
     else:
         what = "element dimensions" if len(sizes_a) == len(sizes_b) else "dimensions"
         detail = f"Arrays with differing {what} are not compatible for concatenation."
-    raise sql_error("2202E", "cannot concatenate incompatible arrays", detail=detail)
+    raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "cannot concatenate incompatible arrays", detail=detail)
 
 
 def _dimensions(value: list[Any]) -> tuple[tuple[int, int], ...]:
@@ -114,10 +117,10 @@ def accumulated(items: list[Any] | None) -> list[Any] | None:
         return None
     for item in items:
         if item is None:
-            raise sql_error("22004", "cannot accumulate null arrays")
+            raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "cannot accumulate null arrays")
         if not item or _dimensions(item) != _dimensions(items[0]):
             what = "arrays of different dimensionality" if items[0] else "empty arrays"
-            raise sql_error("2202E", f"cannot accumulate {what}")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, f"cannot accumulate {what}")
     return array_of_arrays(items)
 
 
@@ -126,7 +129,7 @@ def array_of_arrays(items: list[Any]) -> list[Any]:
     shapes = {_dimensions(item or []) for item in items}
     if len(shapes) > 1:
         message = "multidimensional arrays must have array expressions with matching dimensions"
-        raise sql_error("2202E", message)
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, message)
     return with_bounds([list(item) for item in items], (1, *lower_bounds(items[0]))) if any(items) else []
 
 
@@ -143,7 +146,7 @@ def prepend(item: Any, b: list[Any] | None) -> list[Any]:
 def _flat(value: list[Any] | None) -> list[Any]:
     """Check that an element can be added to the array. NULL counts as an empty array."""
     if value and isinstance(value[0], list):
-        raise sql_error("22000", "argument must be empty or one-dimensional array")
+        raise sql_error(SqlState.DATA_EXCEPTION, "argument must be empty or one-dimensional array")
     return value or []
 
 
@@ -220,7 +223,9 @@ def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
     first = lower_bounds(value)[0]
     size = max(high, first + len(value) - 1) - min(low, first) + 1
     if size > ELEMENTS_MAX:
-        raise sql_error("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
+        )
     before, after = max(first - low, 0), max(high - first - len(value) + 1, 0)
     return [None] * before + list(value) + [None] * after, min(low, first)
 
@@ -229,19 +234,19 @@ def set_element(value: list[Any] | None, item: Any, *subscripts: int | None) -> 
     """Implement `a[i][j]… = item`."""
     wanted = [subscript for subscript in subscripts if subscript is not None]
     if len(wanted) < len(subscripts):
-        raise sql_error("22004", "array subscript in assignment must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "array subscript in assignment must not be null")
     if not value:
         for _ in wanted:
             item = [item]
         return with_bounds(item, wanted)
     if len(wanted) != depth(value):
-        raise sql_error("2202E", "wrong number of array subscripts")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     if len(wanted) == 1:
         made, first = _extended(value, wanted[0], wanted[0])
         made[wanted[0] - first] = item
         return with_bounds(made, (first,))
     if not _within(value, wanted):
-        raise sql_error("2202E", "array subscript out of range")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array subscript out of range")
     lower = lower_bounds(value)
     return with_bounds(
         _replaced(value, [at - low for at, low in zip(wanted, lower, strict=True)], item), lower
@@ -269,29 +274,31 @@ def slice_setter(pattern: Pattern) -> Callable[..., list[Any] | None]:
             return value
         numbers = [number for number in given if number is not None]
         if len(numbers) < len(given):
-            raise sql_error("22004", "array subscript in assignment must not be null")
+            raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "array subscript in assignment must not be null")
         wanted = _slice_bounds(pattern, numbers, _own_bounds(value or []))
         bounds = [(low, high) for low, high in wanted if low is not None and high is not None]
         if len(bounds) < len(wanted):
-            raise sql_error("2202E", "array slice subscript must provide both boundaries")
+            raise sql_error(
+                SqlState.ARRAY_SUBSCRIPT_ERROR, "array slice subscript must provide both boundaries"
+            )
         if any(low > high + 1 for low, high in bounds):
-            raise sql_error("2202E", "upper bound cannot be less than lower bound")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "upper bound cannot be less than lower bound")
         flat = elements(items)
         if len(flat) < math.prod(high - low + 1 for low, high in bounds):
-            raise sql_error("2202E", "source array too small")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "source array too small")
         if not value:
             return with_bounds(
                 _shaped(iter(flat), [high - low + 1 for low, high in bounds]), [b[0] for b in bounds]
             )
         if len(bounds) != depth(value):
-            raise sql_error("2202E", "wrong number of array subscripts")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
         if len(bounds) == 1:
             ((low, high),) = bounds
             made, first = _extended(value, low, high)
             made[low - first : high - first + 1] = flat[: high - low + 1]
             return with_bounds(made, (first,))
         if not _within(value, [b[0] for b in bounds]) or not _within(value, [b[1] for b in bounds]):
-            raise sql_error("2202E", "array subscript out of range")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array subscript out of range")
         lower = lower_bounds(value)
         ranges = [
             range(low - first, high - first + 1) for (low, high), first in zip(bounds, lower, strict=True)
@@ -314,17 +321,19 @@ def _shaped(items: Iterator[Any], sizes: Sequence[int]) -> list[Any]:
 def fill(item: Any, sizes: list[int] | None, lower: list[int] | None = _ONE) -> list[Any]:
     """Implement array_fill(x, dimensions [, lower bounds])."""
     if sizes is None or lower is None:
-        raise sql_error("22004", "dimension array or low bound array cannot be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "dimension array or low bound array cannot be null")
     if None in sizes or None in lower:
-        raise sql_error("22004", "dimension values cannot be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "dimension values cannot be null")
     if depth(sizes) > 1 or depth(lower) > 1:
         detail = "Dimension array must be one dimensional."
-        raise sql_error("2202E", "wrong number of array subscripts", detail=detail)
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts", detail=detail)
     if lower is not _ONE and len(lower) != len(sizes):
         detail = "Low bound array has different size than dimensions array."
-        raise sql_error("2202E", "wrong number of array subscripts", detail=detail)
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts", detail=detail)
     if math.prod(sizes) > ELEMENTS_MAX or len(sizes) > 6 or min(sizes, default=0) < 0:
-        raise sql_error("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
+        )
     if not math.prod(sizes) or not sizes:
         return []
     return with_bounds(_shaped(itertools.repeat(item), sizes), (1,) if lower is _ONE else lower)
@@ -332,7 +341,9 @@ def fill(item: Any, sizes: list[int] | None, lower: list[int] | None = _ONE) -> 
 
 def trim(value: list[Any], count: int) -> list[Any]:
     if not 0 <= count <= len(value):
-        raise sql_error("2202E", f"number of elements to trim must be between 0 and {len(value)}")
+        raise sql_error(
+            SqlState.ARRAY_SUBSCRIPT_ERROR, f"number of elements to trim must be between 0 and {len(value)}"
+        )
     return list(value[: len(value) - count])
 
 
@@ -341,11 +352,14 @@ def _position(key: Key, value: list[Any] | None, item: Any, start: int | None = 
     if not value:
         return None
     if isinstance(value[0], list):
-        raise sql_error("0A000", "searching for elements in multidimensional arrays is not supported")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "searching for elements in multidimensional arrays is not supported",
+        )
     if item is None and None not in value:
         return None
     if start is None:
-        raise sql_error("22004", "initial position must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "initial position must not be null")
     wanted, first, low = key(item), max(start, 1) - 1, lower_bounds(value)[0]
     return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
 
@@ -354,7 +368,10 @@ def _positions(key: Key, value: list[Any] | None, item: Any) -> list[int] | None
     if not value:
         return None if value is None else []
     if isinstance(value[0], list):
-        raise sql_error("0A000", "searching for elements in multidimensional arrays is not supported")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "searching for elements in multidimensional arrays is not supported",
+        )
     wanted = key(item)
     return [at for at, have in enumerate(value, lower_bounds(value)[0]) if key(have) == wanted]
 
@@ -370,7 +387,9 @@ def _replace(key: Key, value: list[Any] | None, old: Any, new: Any) -> list[Any]
 
 def _remove(key: Key, value: list[Any] | None, item: Any) -> list[Any] | None:
     if value and isinstance(value[0], list):
-        raise sql_error("0A000", "removing elements from multidimensional arrays is not supported")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "removing elements from multidimensional arrays is not supported"
+        )
     wanted = key(item)
     return value and with_bounds([have for have in value if key(have) != wanted], lower_bounds(value))
 
@@ -385,9 +404,9 @@ def _join(types: Types, ctx: EvalContext, value: Any, separator: str | None, nul
 
 def _width_bucket(types: Types, value: Any, thresholds: list[Any]) -> int:
     if None in thresholds:
-        raise sql_error("22004", "thresholds array must not contain NULLs")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "thresholds array must not contain NULLs")
     if thresholds and isinstance(thresholds[0], list):
-        raise sql_error("2202E", "thresholds must be one-dimensional array")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "thresholds must be one-dimensional array")
     key = sort_key(types[0]) or identity
     return bisect_right(thresholds, key(value), key=key)
 

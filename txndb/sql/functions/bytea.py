@@ -13,11 +13,12 @@ from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
 from txndb.sql.types.representations import decode_text
 from txndb.sql.types.text import patterns, strings
+from txndb.sqlstate import SqlState
 
 
 def _checked_index(size: int, index: int) -> int:
     if not 0 <= index < size:
-        raise sql_error("2202E", f"index {index} out of valid range, 0..{size - 1}")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, f"index {index} out of valid range, 0..{size - 1}")
     return index
 
 
@@ -34,14 +35,14 @@ def _get_bit(value: bytes, index: int) -> int:
 def _set_bit(value: bytes, index: int, bit: int) -> bytes:
     at = _checked_index(len(value) * 8, index)
     if bit not in (0, 1):
-        raise sql_error("22023", "new bit must be 0 or 1")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "new bit must be 0 or 1")
     old = value[at // 8]
     return _set_byte(value, at // 8, old | 1 << at % 8 if bit else old & ~(1 << at % 8))
 
 
 def _require_utf8(encoding: str) -> None:
     if encoding.upper().replace("-", "").replace("_", "") not in ("UTF8", "UNICODE"):
-        raise sql_error("0A000", f'encoding "{encoding}" is not supported')
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'encoding "{encoding}" is not supported')
 
 
 def _convert_from(value: bytes, encoding: str) -> str:

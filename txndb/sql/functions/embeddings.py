@@ -12,6 +12,7 @@ from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operato
 from txndb.sql.types import embeddings
 from txndb.sql.types.core import BIT, FLOAT8, HALFVEC, INT4, VARBIT, VECTOR, SqlType
 from txndb.sql.types.embeddings import DISTANCES, dimensions, distance, elementwise, load, make
+from txndb.sqlstate import SqlState
 
 
 def _norm(value: bytes) -> float:
@@ -45,7 +46,7 @@ def _mean(name: str, state: list[Any] | None) -> bytes | None:
 
 def _as_integers(a: str, b: str) -> tuple[int, int]:
     if len(a) != len(b):
-        raise sql_error("22000", f"different bit lengths {len(a)} and {len(b)}")
+        raise sql_error(SqlState.DATA_EXCEPTION, f"different bit lengths {len(a)} and {len(b)}")
     return int(a or "0", 2), int(b or "0", 2)
 
 

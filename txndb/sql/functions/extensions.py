@@ -21,6 +21,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY, UUID
 from txndb.sql.types.lettercase import lower, upper
 from txndb.sql.types.text import patterns, regexfns, strings
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
@@ -92,7 +93,7 @@ def _pg_trgm() -> Iterator[Builtin]:
 
 def _algorithm(name: str) -> str:
     if name.lower() not in _HASHES:
-        raise sql_error("22023", f'Cannot use "{name}": No such hash algorithm')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'Cannot use "{name}": No such hash algorithm')
     return name.lower()
 
 
@@ -102,7 +103,7 @@ def _hmac(data: bytes, key: bytes, name: str) -> bytes:
 
 def _random_bytes(ctx: EvalContext, count: int) -> bytes:
     if not 1 <= count <= _RANDOM_BYTES_MAX:
-        raise sql_error("39000", "Length not in range")
+        raise sql_error(SqlState.EXTERNAL_ROUTINE_INVOCATION_EXCEPTION, "Length not in range")
     return ctx.random_bytes(count)
 
 

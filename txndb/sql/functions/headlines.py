@@ -20,6 +20,7 @@ from txndb.sql.types.search import matching, queries, words
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import Vector
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
+from txndb.sqlstate import SqlState
 
 STEPS_MAX: Final = 200_000
 _OPTION: Final = re.compile(r"""[\s,]*+([^\s=,]++)\s*+=\s*+("(?>[^"]|"")*+"|'(?>[^']|'')*+'|[^\s,]++)""")
@@ -43,18 +44,22 @@ def _options(text: str) -> Options:
     at, end = 0, len(text.rstrip(", \t\n"))
     while at < end:
         if (found := _OPTION.match(text, at)) is None:
-            raise sql_error("42601", f'invalid parameter list format: "{text}"')
+            raise sql_error(SqlState.SYNTAX_ERROR, f'invalid parameter list format: "{text}"')
         name, value, at = found[1].lower(), found[2], found.end()
         if name not in Options._fields:
-            raise sql_error("22023", f'unrecognized headline parameter: "{found[1]}"')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'unrecognized headline parameter: "{found[1]}"'
+            )
         value = value[1:-1].replace(value[0] * 2, value[0]) if value[0] in "'\"" else value
         parse = {int: INT4.parse, bool: parse_bool}.get(type(Options._field_defaults[name]))
         given[name] = parse(value, DEFAULT_CONTEXT) if parse else value
     made = Options(**given)
     if not made.highlightall and not 0 < made.minwords < made.maxwords:
-        raise sql_error("22023", "MinWords should be positive and less than MaxWords")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "MinWords should be positive and less than MaxWords"
+        )
     if not made.highlightall and min(made.shortword, made.maxfragments) < 0:
-        raise sql_error("22023", "ShortWord and MaxFragments should be >= 0")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "ShortWord and MaxFragments should be >= 0")
     return made
 
 
@@ -88,7 +93,7 @@ class _Text:
         yield_point()
         self._steps += 1
         if self._steps > STEPS_MAX:
-            raise sql_error("54001", "the text has too many matches for a headline")
+            raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "the text has too many matches for a headline")
 
     def _length(self, first: int, last: int) -> int:
         return self._words[last + 1] - self._words[first]

@@ -25,6 +25,7 @@ from txndb.sql.types.json.text import canonical
 from txndb.sql.types.nested.records import class_of, field_names, field_types
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.textio import text_formatter, text_parser
+from txndb.sqlstate import SqlState
 
 POPULATING: Final = ("#=", "populate_record")
 """The operator and the function that read fields from texts. The binder checks the domains of these fields."""
@@ -37,7 +38,7 @@ def fetch(value: str, key: str) -> str | None:
 def assign(value: str | None, item: str | None, key: str | None) -> str:
     """Implement `SET h[key] = item`."""
     if key is None:
-        raise sql_error("22004", "hstore subscript in assignment must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "hstore subscript in assignment must not be null")
     return make([(key, item), *load(value or "{}").items()])
 
 
@@ -79,9 +80,9 @@ def _of_arrays(keys: list[Any] | None, items: list[Any] | None) -> str | None:
     if keys is None:
         return None
     if any(isinstance(one, list) for one in (*keys[:1], *(items or ())[:1])):
-        raise sql_error("2202E", "wrong number of array subscripts")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     if items is not None and len(items) != len(keys):
-        raise sql_error("2202E", "arrays must have same bounds")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "arrays must have same bounds")
     return make(zip(keys, items or [None] * len(keys), strict=True))
 
 
@@ -93,7 +94,7 @@ def _of_record(ctx: EvalContext, row: tuple[Any, ...]) -> str:
 def _populate(types: Types, ctx: EvalContext, row: tuple[Any, ...] | None, value: str | None) -> Any:
     """Return the row with the fields that the hstore has."""
     if types[0].kind != "record" or (row is None and types[0].category != "C"):
-        raise sql_error("42804", "first argument must be a rowtype")
+        raise sql_error(SqlState.DATATYPE_MISMATCH, "first argument must be a rowtype")
     if value is None:
         return row
     assert ctx.names is not None

@@ -34,6 +34,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.nested.records import field_names, field_types
 from txndb.sql.types.textio import text_formatter
+from txndb.sqlstate import SqlState
 
 Writer = Callable[[Any], str]
 Finish = Callable[[str], str]
@@ -120,11 +121,17 @@ def build_array(finish: Finish, types: Types, ctx: EvalContext, *values: Any) ->
 
 def _key_text(sql_type: SqlType, value: Any, ctx: EvalContext, position: int = 0) -> str:
     if value is None and position:
-        raise sql_error("22023", f"argument {position} cannot be null", hint="Object keys should be text.")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f"argument {position} cannot be null",
+            hint="Object keys should be text.",
+        )
     if value is None:
-        raise sql_error("22023", "field name must not be null")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "field name must not be null")
     if sql_type.kind in ("array", "record") or sql_type.oid in (JSON.oid, JSONB.oid):
-        raise sql_error("22023", "key value must be scalar, not array, composite, or json")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "key value must be scalar, not array, composite, or json"
+        )
     if sql_type.oid == BOOL.oid:
         return '"true"' if value else '"false"'
     if sql_type.oid in (DATE.oid, TIMESTAMP.oid, TIMESTAMPTZ.oid):
@@ -135,7 +142,9 @@ def _key_text(sql_type: SqlType, value: Any, ctx: EvalContext, position: int = 0
 def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext, *values: Any) -> str:
     if len(values) % 2:
         hint = f"The arguments of {type_name}_build_object() must consist of alternating keys and values."
-        raise sql_error("22023", "argument list must have even number of elements", hint=hint)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "argument list must have even number of elements", hint=hint
+        )
     parts = [
         f"{_key_text(types[i], values[i], ctx, i + 1)} : {write(types[i + 1], values[i + 1], ctx)}"
         for i in range(0, len(values), 2)
@@ -149,12 +158,12 @@ def object_of_texts(finish: Finish, keys: list[Any], values: list[Any] | None = 
         pairs = _pairs(keys)
     else:
         if (keys and isinstance(keys[0], list)) or (values and isinstance(values[0], list)):
-            raise sql_error("2202E", "wrong number of array subscripts")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
         if len(keys) != len(values):
-            raise sql_error("2202E", "mismatched array dimensions")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "mismatched array dimensions")
         pairs = list(zip(keys, values, strict=True))
     if any(key is None for key, _ in pairs):
-        raise sql_error("22004", "null value not allowed for object key")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key")
     texts = [
         f"{encode_basestring(key)} : {'null' if value is None else encode_basestring(value)}"
         for key, value in pairs
@@ -165,10 +174,10 @@ def object_of_texts(finish: Finish, keys: list[Any], values: list[Any] | None = 
 def _pairs(items: list[Any]) -> list[tuple[Any, Any]]:
     if items and isinstance(items[0], list):
         if len(items[0]) != 2 or isinstance(items[0][0], list):
-            raise sql_error("2202E", "array must have two columns")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have two columns")
         return [(key, value) for key, value in items]
     if len(items) % 2:
-        raise sql_error("2202E", "array must have even number of elements")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have even number of elements")
     return list(zip(items[::2], items[1::2], strict=True))
 
 

@@ -12,6 +12,7 @@ from txndb.sql.types.json.access import items, json_plain, members, must_be, ope
 from txndb.sql.types.json.text import canonical
 from txndb.sql.types.nested.records import Record, class_of
 from txndb.sql.types.textio import text_parser
+from txndb.sqlstate import SqlState
 
 ROW_FUNCTIONS: Final = {
     "json_to_record": (JSON, False),
@@ -34,7 +35,7 @@ def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Any = None) 
     element = element_of(sql_type)
     if element is not None and opening(text) != '"':
         if opening(text) != "[":
-            raise sql_error("22P02", "expected JSON array")
+            raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, "expected JSON array")
         values, lengths = _read_array(element, text, ctx)
         return values if all(lengths) else []
     return text_parser(sql_type)(json_plain(text) or "", ctx)
@@ -71,7 +72,11 @@ def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Any
         return [read_value(element, item, ctx) for item in found], (len(found),)
     parts, lengths = zip(*(_read_array(element, item, ctx) for item in found), strict=True)
     if len(set(lengths)) > 1:
-        raise sql_error("22P02", "malformed JSON array", detail="Its inner arrays differ in length.")
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION,
+            "malformed JSON array",
+            detail="Its inner arrays differ in length.",
+        )
     return list(parts), (len(parts), *lengths[0])
 
 

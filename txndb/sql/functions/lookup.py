@@ -31,6 +31,7 @@ from txndb.sql.types.casts import find_cast
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import ANY, UNKNOWN, SqlType, all_types, array_of, element_of, format_type
 from txndb.sql.types.ordering import elements, sort_key
+from txndb.sqlstate import SqlState
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
@@ -47,13 +48,17 @@ def _signature(name: str, arg_types: Sequence[SqlType]) -> str:
 def missing(name: str, arg_types: Sequence[SqlType]) -> SqlError:
     """Return the error for a call that no function fits."""
     hint = f"No function matches the given name and argument types. {_ADD_CASTS}"
-    return sql_error("42883", f"function {_signature(name, arg_types)} does not exist", hint=hint)
+    return sql_error(
+        SqlState.UNDEFINED_FUNCTION, f"function {_signature(name, arg_types)} does not exist", hint=hint
+    )
 
 
 def not_unique(name: str, arg_types: Sequence[SqlType]) -> SqlError:
     """Return the error for a call that several functions fit."""
     hint = f"Could not choose a best candidate function. {_ADD_CASTS}"
-    return sql_error("42725", f"function {_signature(name, arg_types)} is not unique", hint=hint)
+    return sql_error(
+        SqlState.AMBIGUOUS_FUNCTION, f"function {_signature(name, arg_types)} is not unique", hint=hint
+    )
 
 
 def _candidates(overloads: Sequence[B], count: int) -> list[B]:
@@ -140,7 +145,7 @@ def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
         array = array_of(declared)
     element = element_of(array)
     if element is None:
-        raise sql_error("42804", "VARIADIC argument must be an array")
+        raise sql_error(SqlState.DATATYPE_MISMATCH, "VARIADIC argument must be an array")
     one = _specialize(_choose(name, (*leading, element), overloads))
     *fixed, repeated = one.arg_types
 
@@ -203,11 +208,15 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
         found = next((one for one in candidates if one.args == exact), None) or _best(candidates, oids)
     except AmbiguousError:
         hint = f"Could not choose a best candidate operator. {_ADD_CASTS}"
-        raise sql_error("42725", f"operator is not unique: {_infix(name, left, right)}", hint=hint) from None
+        raise sql_error(
+            SqlState.AMBIGUOUS_FUNCTION, f"operator is not unique: {_infix(name, left, right)}", hint=hint
+        ) from None
     if found is None:
         hint = "No operator matches the given name and argument "
         hint += f"types. {_ADD_CASTS}" if left else "type. You might need to add an explicit type cast."
-        raise sql_error("42883", f"operator does not exist: {_infix(name, left, right)}", hint=hint)
+        raise sql_error(
+            SqlState.UNDEFINED_FUNCTION, f"operator does not exist: {_infix(name, left, right)}", hint=hint
+        )
     return _collated(_specialize(_bind_types(found, actual)), actual)
 
 

@@ -15,6 +15,7 @@ from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mo
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC
 from txndb.sql.types.numeric import decimals, numericmath
+from txndb.sqlstate import SqlState
 
 FACTORIAL_MAX: Final = 32_177
 """The factorial of a larger number does not fit in a NUMERIC."""
@@ -32,7 +33,7 @@ def _checked(fn: Callable[[float], float], value: float) -> float:
     except OverflowError:  # Only sinh and cosh overflow.
         return math.copysign(math.inf, value) if fn is math.sinh else math.inf
     except ValueError:
-        raise sql_error("22003", "input is out of range") from None
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "input is out of range") from None
 
 
 def _cot(value: float) -> float:
@@ -91,9 +92,9 @@ def _acosd(x: float) -> float:
 
 def factorial(value: int) -> Decimal:
     if value < 0:
-        raise sql_error("22003", "factorial of a negative number is undefined")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "factorial of a negative number is undefined")
     if value > FACTORIAL_MAX:
-        raise sql_error("22003", "value overflows numeric format")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format")
     return decimals.product(1, value + 1)
 
 
@@ -102,13 +103,22 @@ def _width_bucket(fraction: Callable[[Any, Any, Any, int], int]) -> Callable[[An
 
     def width_bucket(operand: Any, low: Any, high: Any, count: int) -> int:
         if count <= 0:
-            raise sql_error("2201G", "count must be greater than zero")
+            raise sql_error(
+                SqlState.INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION, "count must be greater than zero"
+            )
         if operand != operand or low != low or high != high:
-            raise sql_error("2201G", "operand, lower bound, and upper bound cannot be NaN")
+            raise sql_error(
+                SqlState.INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION,
+                "operand, lower bound, and upper bound cannot be NaN",
+            )
         if math.inf in (abs(low), abs(high)):
-            raise sql_error("2201G", "lower and upper bounds must be finite")
+            raise sql_error(
+                SqlState.INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION, "lower and upper bounds must be finite"
+            )
         if low == high:
-            raise sql_error("2201G", "lower bound cannot equal upper bound")
+            raise sql_error(
+                SqlState.INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION, "lower bound cannot equal upper bound"
+            )
         if operand < low if low < high else operand > low:
             return 0
         if operand >= high if low < high else operand <= high:

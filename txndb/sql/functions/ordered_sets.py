@@ -15,6 +15,7 @@ from txndb.sql.functions.definition import Aggregate, Builtin, Generic
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, SqlType, array_of
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.ordering import group_key
+from txndb.sqlstate import SqlState
 
 
 def _gather(state: list[Any] | None, value: Any, fraction: Any = None) -> list[Any]:
@@ -28,7 +29,9 @@ def _gather(state: list[Any] | None, value: Any, fraction: Any = None) -> list[A
 def _checked(fraction: float) -> float:
     if not 0 <= fraction <= 1:
         text = f"{fraction:.15g}"
-        raise sql_error("22003", f"percentile value {text} is not between 0 and 1")
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f"percentile value {text} is not between 0 and 1"
+        )
     return fraction
 
 

@@ -11,6 +11,7 @@ from txndb.errors import sql_error
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.context import EvalContext
+from txndb.sqlstate import SqlState
 
 COST_MAX: Final = 12
 """A hash cannot pause. At this cost it holds the event loop for a quarter of a second, and each step doubles that."""
@@ -26,13 +27,13 @@ _NO_DES: Final = "password hashes with DES are not supported"
 
 def make_salt(ctx: EvalContext, kind: str, cost: int = 0) -> str:
     if kind.lower() in ("des", "xdes"):
-        raise sql_error("0A000", _NO_DES, hint="Use gen_salt('bf').")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, _NO_DES, hint="Use gen_salt('bf').")
     if kind.lower() == "md5":
         return "$1$" + "".join(_MD5_ALPHABET[byte % 64] for byte in ctx.random_bytes(8))
     if kind.lower() != "bf":
-        raise sql_error("22023", "gen_salt: Unknown salt algorithm")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "gen_salt: Unknown salt algorithm")
     if cost and not 4 <= cost <= 31:
-        raise sql_error("22023", "gen_salt: Incorrect number of rounds")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "gen_salt: Incorrect number of rounds")
     return f"$2a${cost or 6:02}$" + b64encode(ctx.random_bytes(16)).decode().translate(_TO_BCRYPT)
 
 
@@ -44,8 +45,8 @@ def crypt(password: str, salt: str) -> str:
     if found := _BCRYPT_SALT.match(salt):
         return _bcrypt(password.encode(), found)
     if salt.startswith("$2") or len(salt) < 2:
-        raise sql_error("22023", "invalid salt")
-    raise sql_error("0A000", _NO_DES, hint="The salt must begin with $2a$ or $1$.")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid salt")
+    raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, _NO_DES, hint="The salt must begin with $2a$ or $1$.")
 
 
 def _bcrypt(password: bytes, salt: re.Match[str]) -> str:
@@ -53,7 +54,9 @@ def _bcrypt(password: bytes, salt: re.Match[str]) -> str:
     import bcrypt
 
     if int(salt[1]) > COST_MAX:
-        raise sql_error("54000", f"the cost of a bcrypt hash cannot exceed {COST_MAX}")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"the cost of a bcrypt hash cannot exceed {COST_MAX}"
+        )
     last = _BCRYPT_ALPHABET[_BCRYPT_ALPHABET.index(salt[2]) & 0x30]
     return bcrypt.hashpw(password[:72], (salt[0][:-1] + last).encode()).decode()
 
@@ -61,7 +64,9 @@ def _bcrypt(password: bytes, salt: re.Match[str]) -> str:
 def _md5_crypt(password: bytes, salt: bytes) -> str:
     size = len(password)
     if size > MD5_BYTES_MAX:
-        raise sql_error("54000", f"a password for an MD5 hash has at most {MD5_BYTES_MAX} bytes")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a password for an MD5 hash has at most {MD5_BYTES_MAX} bytes"
+        )
     mixed = (md5(password + salt + password).digest() * size)[:size]
     bits = b"".join(b"\0" if size >> at & 1 else password[:1] for at in range(size.bit_length()))
     digest = md5(password + b"$1$" + salt + mixed + bits).digest()

@@ -32,6 +32,7 @@ from txndb.sql.types.core import (
     find_type,
     type_by_oid,
 )
+from txndb.sqlstate import SqlState
 
 UNKNOWN_OID: Final = UNKNOWN.oid
 POLYMORPHIC: Final = frozenset(
@@ -172,7 +173,7 @@ def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> Sq
         if any(want in _COMPATIBLE for want in declared):
             return TEXT
         message = "could not determine polymorphic type because input has type unknown"
-        raise sql_error("42804", message)
+        raise sql_error(SqlState.DATATYPE_MISMATCH, message)
     return element
 
 
@@ -207,7 +208,10 @@ def _common_type(known: Sequence[SqlType], what: str) -> SqlType:
         if candidate.oid == found.oid:
             continue
         if candidate.category != found.category:
-            raise sql_error("42804", f"{what} types {found.base} and {candidate.base} cannot be matched")
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH,
+                f"{what} types {found.base} and {candidate.base} cannot be matched",
+            )
         if (
             not found.preferred
             and find_cast(found.base, candidate.base, "implicit") is not None
@@ -216,5 +220,7 @@ def _common_type(known: Sequence[SqlType], what: str) -> SqlType:
             found = candidate
     for candidate in known:
         if find_cast(candidate.base, found.base, "implicit") is None:
-            raise sql_error("42846", f"{what} could not convert type {candidate.base} to {found.base}")
+            raise sql_error(
+                SqlState.CANNOT_COERCE, f"{what} could not convert type {candidate.base} to {found.base}"
+            )
     return found if all((t.oid, t.typmod) == (found.oid, found.typmod) for t in known) else found.base

@@ -14,11 +14,12 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import INT4, INT8, INTERVAL, NUMERIC, TIMESTAMP, TIMESTAMPTZ
 from txndb.sql.types.datetime.interval import Interval, add_to_timestamp
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 
 def _ascends(step: int | Decimal) -> bool:
     if step == 0:
-        raise sql_error("22023", "step size cannot equal zero")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "step size cannot equal zero")
     return step > 0
 
 
@@ -29,7 +30,10 @@ def _integers(start: int, stop: int, step: int = 1) -> Iterator[tuple[int]]:
 def _numerics(value: Decimal, stop: Decimal, step: Decimal = Decimal(1)) -> Iterator[tuple[Decimal]]:
     for name, given in (("start value", value), ("stop value", stop), ("step size", step)):
         if not given.is_finite():
-            raise sql_error("22023", f"{name} cannot be {'NaN' if given.is_nan() else 'infinity'}")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE,
+                f"{name} cannot be {'NaN' if given.is_nan() else 'infinity'}",
+            )
     ascends = _ascends(step)
     while value <= stop if ascends else value >= stop:
         yield (value,)

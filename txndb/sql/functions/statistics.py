@@ -15,6 +15,7 @@ from txndb.errors import sql_error
 from txndb.sql.functions.definition import Aggregate, Builtin
 from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC, SqlType
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 State = list[Any]
 
@@ -61,7 +62,7 @@ def _float_moments_step(state: State, value: float) -> State:
         state[2] += difference * difference / (count * (count - 1))
         if math.isinf(total) or math.isinf(state[2]):
             if not (math.isinf(state[1]) or math.isinf(value)):
-                raise sql_error("22003", "value out of range: overflow")
+                raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow")
             state[2] = math.nan
     elif not math.isfinite(value):
         state[2] = math.nan
@@ -110,7 +111,7 @@ def _regression_step(state: State, y: float, x: float) -> State:
         state[5] += dx * dy * scale
         if math.isinf(sum_x) or math.isinf(state[2]) or math.isinf(sum_y) or math.isinf(state[4]):
             if not any(math.isinf(value) for value in (x, y, state[1], state[3])):
-                raise sql_error("22003", "value out of range: overflow")
+                raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow")
             state[2], state[4], state[5] = (
                 math.nan if math.isinf(value) else value for value in (state[2], state[4], state[5])
             )

@@ -36,6 +36,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.text import identifiers, patterns, strings
 from txndb.sql.types.textio import text_formatter
+from txndb.sqlstate import SqlState
 
 CONCATENATION: Final = f"(_t if len(_t := {{0}} + {{1}}) <= {strings.TEXT_CHARACTERS_MAX} else too_long())"
 
@@ -69,10 +70,11 @@ def _normalize(value: str, form: str = "NFC") -> str:
         if form.upper() == known:
             if len(value) > MARKS_MAX and not value.isascii() and _MANY_MARKS.search(value):
                 raise sql_error(
-                    "54000", f"a text to be normalized has at most {MARKS_MAX} combining marks in a row"
+                    SqlState.PROGRAM_LIMIT_EXCEEDED,
+                    f"a text to be normalized has at most {MARKS_MAX} combining marks in a row",
                 )
             return unicodedata.normalize(known, value)
-    raise sql_error("22023", f"invalid normalization form: {form}")
+    raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid normalization form: {form}")
 
 
 def as_rows(fn: Implementation) -> Implementation:

@@ -29,6 +29,7 @@ from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.search import matching, queries, vectors, words
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
+from txndb.sqlstate import SqlState
 
 
 def _join(sign: str, a: str, b: str) -> str:
@@ -62,7 +63,9 @@ def _jsonb_to_vector(oid: int, value: str, wanted: str = '"string"') -> str:
     kinds = load(wanted) if wanted[0] == "[" else [load(wanted)]
     if any(kind not in ("key", "string", "numeric", "boolean", "all") for kind in kinds):
         raise sql_error(
-            "22023", "wrong flag in flag array", hint="There are key, string, numeric, boolean and all."
+            SqlState.INVALID_PARAMETER_VALUE,
+            "wrong flag in flag array",
+            hint="There are key, string, numeric, boolean and all.",
         )
     return words.to_vector(
         oid, *(text for kind, text in _texts(load(value)) if kind in kinds or "all" in kinds)
@@ -128,7 +131,7 @@ def _filter(vector: str, weights: list[Any]) -> str:
 
 
 def _outside_trigger() -> None:
-    raise sql_error("0A000", "trigger functions can only be called as triggers")
+    raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "trigger functions can only be called as triggers")
 
 
 TRIGGER_FUNCTIONS: Final = ("tsvector_update_trigger", "tsvector_update_trigger_column")

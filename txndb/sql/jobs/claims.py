@@ -29,6 +29,7 @@ from txndb.sql.jobs.records import (
     state_key,
     state_span,
 )
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
 
@@ -96,7 +97,11 @@ class JobRegistry:
                 claim = self.claim(record)
                 put_job(txn, record)
             else:
-                error = JobError("54000", f"the job was interrupted {RUNS_MAX} times", record.running_status)
+                error = JobError(
+                    SqlState.PROGRAM_LIMIT_EXCEEDED,
+                    f"the job was interrupted {RUNS_MAX} times",
+                    record.running_status,
+                )
                 await end_job(txn, record, Status.FAILED, self.wall_us(), error)
             await txn.commit()
             self.failed_count += claim is None

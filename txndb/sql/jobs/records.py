@@ -23,6 +23,7 @@ from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.ids import Timestamp
 from txndb.sql.backup.protected_timestamps import job_hold_key
 from txndb.sql.catalog.store import JOBS, garbage_key, take_block
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
@@ -218,7 +219,7 @@ async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: s
         if record is None or record.status is status:
             return record
         if status is Status.CANCELED:
-            await end_job(txn, record, status, now_us, JobError("57014", reason))
+            await end_job(txn, record, status, now_us, JobError(SqlState.QUERY_CANCELED, reason))
         else:
             record.status, record.modified_us, record.running_status = status, now_us, ""
             record.node = record.expires_us = 0

@@ -11,6 +11,7 @@ from cronsim import CronSim, CronSimError
 from txndb.encoding.keys import prefix_end
 from txndb.errors import sql_error
 from txndb.sql.jobs.records import SCHEDULES, JobOwner, id_key
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"
@@ -72,7 +73,7 @@ def next_time(expression: str, after_us: int) -> int:
     except (CronSimError, ValueError) as error:
         hint = f"Give minute, hour, day of month, month and day of week, or one of {', '.join(_NICKNAMES)}."
         message = f'invalid cron expression "{expression}"'
-        raise sql_error("22023", message, detail=f"{error}.", hint=hint) from None
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, detail=f"{error}.", hint=hint) from None
     return int(found.timestamp()) * 1_000_000
 
 

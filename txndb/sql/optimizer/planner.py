@@ -47,6 +47,7 @@ from txndb.sql.plan.physical import (
     UpdatePlan,
 )
 from txndb.sql.types.core import TEXT
+from txndb.sqlstate import SqlState
 
 _LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
 
@@ -86,7 +87,9 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
     )
     if st.all_typed and None in st.param_types:
         number = st.param_types.index(None) + 1
-        raise sql_error("42P18", f"could not determine data type of parameter ${number}")
+        raise sql_error(
+            SqlState.INDETERMINATE_DATATYPE, f"could not determine data type of parameter ${number}"
+        )
     types = tuple(t if t is not None else TEXT for t in st.param_types)
     roots = (plan.root, *(change for _, change in plan.changes))
     if isinstance(plan.root, InsertPlan) and has_side_effects(plan.root.returning or ()):
@@ -226,7 +229,7 @@ def _bind_query(st: BindContext, node: ast.Query) -> Rewritten:
 
 def too_many_targets() -> SqlError:
     """Return the error for a result with too many columns."""
-    return sql_error("54011", f"target lists can have at most {TARGETS_MAX} entries")
+    return sql_error(SqlState.TOO_MANY_COLUMNS, f"target lists can have at most {TARGETS_MAX} entries")
 
 
 def output_columns(st: BindContext, names: list[str], exprs: tuple[Expr, ...]) -> tuple[OutputColumn, ...]:

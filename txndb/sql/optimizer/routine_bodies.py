@@ -45,6 +45,7 @@ from txndb.sql.types.core import (
     row_type,
     type_by_oid,
 )
+from txndb.sqlstate import SqlState
 
 TRIGGER_VARIABLES: Final = {
     "tg_name": NAME,
@@ -83,11 +84,11 @@ def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> Declare
         return DeclaredType(resolve_type_name(st, node), domain.id if domain is not None else 0)
     *table, name = node.parts
     if not table:
-        raise sql_error("42601", f'invalid type name "{name}%TYPE"', position=node.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, f'invalid type name "{name}%TYPE"', position=node.pos)
     stored = find_stored_type(CatalogContext(st.catalog, st.info), table)
     owner = stored if stored is not None and stored.composite else st.find_relation(ast.Name(tuple(table)))
     if isinstance(owner, SequenceDesc):
-        raise sql_error("42809", f'relation "{owner.name}" does not have a composite type')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'relation "{owner.name}" does not have a composite type')
     if isinstance(owner, VirtualTable):
         rows = row_type((type_by_oid(c.type_oid), c.name) for c in owner.columns if not c.hidden)
     else:
@@ -156,7 +157,7 @@ def _variable_type(
         collation = find_collation(st, variable.collation)
         if not declared.type.is_collatable:
             message = f"collations are not supported by type {declared.type}"
-            raise sql_error("42804", message, position=variable.collation.pos)
+            raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=variable.collation.pos)
     return DeclaredType(under_collation(declared.type, collation), declared.domain_id)
 
 
@@ -180,7 +181,7 @@ def check_language(name: str) -> None:
     if name in ("c", "internal"):
         raise FeatureNotSupportedError(f"functions in language {name} are not supported")
     if name not in ("sql", "plpgsql"):
-        raise sql_error("42704", f'language "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'language "{name}" does not exist')
 
 
 @contextmanager

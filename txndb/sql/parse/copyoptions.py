@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 CopySetting = tuple[str, Any, int]
 """An option as it is written: name, value, position."""
@@ -21,7 +22,7 @@ def copy_options(pos: int, direction: str, settings: Sequence[CopySetting]) -> a
     merged: dict[str, Any] = {}
     for name, value, at in settings:
         if name in merged:
-            raise sql_error("42601", "conflicting or redundant options", position=at)
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=at)
         merged[name] = _value(name, value, at, direction)
         if name == "encoding":
             merged["encoding_pos"] = at
@@ -34,24 +35,26 @@ def _value(name: str, value: Any, at: int, direction: str) -> Any:
     if name in _COLUMNS:
         if not isinstance(value, list) or (name != "force_quote" and value == ["*"]):
             message = f'argument to option "{name}" must be a list of column names'
-            raise sql_error("22023", message, position=at)
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, position=at)
         return tuple(value)
     if name == "header" and isinstance(value, str) and value.lower() == "match":
         if direction == "TO":
-            raise sql_error("0A000", f'cannot use "{value}" with HEADER in COPY TO')
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'cannot use "{value}" with HEADER in COPY TO')
         return "match"
     if name in ("header", "freeze"):
         found = True if value is None else _SWITCH.get(value.lower()) if isinstance(value, str) else None
         if found is None:
             allowed = 'a Boolean value or "match"' if name == "header" else "a Boolean value"
-            raise sql_error("42601", f"{name} requires {allowed}")
+            raise sql_error(SqlState.SYNTAX_ERROR, f"{name} requires {allowed}")
         return found
     if name != "format" and name not in _TEXTS:
-        raise sql_error("42601", f'option "{name}" not recognized', position=at)
+        raise sql_error(SqlState.SYNTAX_ERROR, f'option "{name}" not recognized', position=at)
     if not isinstance(value, str):
-        raise sql_error("42601", f"{name} requires a parameter")
+        raise sql_error(SqlState.SYNTAX_ERROR, f"{name} requires a parameter")
     if name == "format" and value not in ("text", "csv", "binary"):
-        raise sql_error("22023", f'COPY format "{value}" not recognized', position=at)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'COPY format "{value}" not recognized', position=at
+        )
     return value
 
 
@@ -60,29 +63,33 @@ def _check(options: ast.CopyOptions, direction: str) -> None:
     if options.format == "binary":
         for word, given in (("DELIMITER", options.delimiter), ("NULL", options.null)):
             if given is not None:
-                raise sql_error("42601", f"cannot specify {word} in BINARY mode")
+                raise sql_error(SqlState.SYNTAX_ERROR, f"cannot specify {word} in BINARY mode")
     csv = options.format == "csv"
     delimiter = options.delimiter if options.delimiter is not None else "," if csv else "\t"
     null = options.null if options.null is not None else "" if csv else "\\N"
     quote = options.quote if options.quote is not None else '"'
     if len(delimiter.encode()) != 1:
-        raise sql_error("0A000", "COPY delimiter must be a single one-byte character")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "COPY delimiter must be a single one-byte character")
     if delimiter in "\r\n":
-        raise sql_error("22023", "COPY delimiter cannot be newline or carriage return")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "COPY delimiter cannot be newline or carriage return"
+        )
     if "\r" in null or "\n" in null:
-        raise sql_error("22023", "COPY null representation cannot use newline or carriage return")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "COPY null representation cannot use newline or carriage return"
+        )
     if not csv and delimiter in "\\.abcdefghijklmnopqrstuvwxyz0123456789":
-        raise sql_error("22023", f'COPY delimiter cannot be "{delimiter}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'COPY delimiter cannot be "{delimiter}"')
     if options.format == "binary" and options.header:
-        raise sql_error("0A000", "cannot specify HEADER in BINARY mode")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot specify HEADER in BINARY mode")
     _only_csv("quote", csv, options.quote is not None)
     if len(quote.encode()) != 1:
-        raise sql_error("0A000", "COPY quote must be a single one-byte character")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "COPY quote must be a single one-byte character")
     if csv and delimiter == quote:
-        raise sql_error("22023", "COPY delimiter and quote must be different")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "COPY delimiter and quote must be different")
     _only_csv("escape", csv, options.escape is not None)
     if options.escape is not None and len(options.escape.encode()) != 1:
-        raise sql_error("0A000", "COPY escape must be a single one-byte character")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "COPY escape must be a single one-byte character")
     for word, columns, only in (
         ("force quote", options.force_quote, "TO"),
         ("force not null", options.force_not_null, "FROM"),
@@ -90,13 +97,17 @@ def _check(options: ast.CopyOptions, direction: str) -> None:
     ):
         _only_csv(word, csv, bool(columns))
         if columns and direction != only:
-            raise sql_error("0A000", f"COPY {word} only available using COPY {only}")
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"COPY {word} only available using COPY {only}")
     if delimiter in null:
-        raise sql_error("0A000", "COPY delimiter must not appear in the NULL specification")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "COPY delimiter must not appear in the NULL specification"
+        )
     if csv and quote in null:
-        raise sql_error("0A000", "CSV quote character must not appear in the NULL specification")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "CSV quote character must not appear in the NULL specification"
+        )
 
 
 def _only_csv(word: str, csv: bool, given: bool) -> None:
     if given and not csv:
-        raise sql_error("0A000", f"COPY {word} available only in CSV mode")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"COPY {word} available only in CSV mode")

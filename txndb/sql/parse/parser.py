@@ -27,6 +27,7 @@ from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, check_length, tokenize
+from txndb.sqlstate import SqlState
 
 _UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
 _DDL_VERBS: Final = words("create drop alter")
@@ -88,8 +89,10 @@ def parse_one(sql: str) -> ast.Statement:
     statements = parse(sql)
     if len(statements) != 1:
         if statements:
-            raise sql_error("42601", "cannot insert multiple commands into a prepared statement")
-        raise sql_error("42601", "syntax error at end of input", position=len(sql) + 1)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement"
+            )
+        raise sql_error(SqlState.SYNTAX_ERROR, "syntax error at end of input", position=len(sql) + 1)
     return statements[0]
 
 
@@ -102,10 +105,10 @@ def parse_type_name(text: str) -> ast.TypeName:
             found: Any = parse_one(f"SELECT CAST(NULL AS {text}\n)")
             return cast(ast.TypeName, found.body.targets[0].expr.type)
     except SqlError as error:
-        if error.code != "42601":
+        if error.code != SqlState.SYNTAX_ERROR:
             error.position = 0
             raise
-    raise sql_error("42601", f'invalid type name "{text}"')
+    raise sql_error(SqlState.SYNTAX_ERROR, f'invalid type name "{text}"')
 
 
 def _statement(sql: str, tokens: list[Token]) -> ast.Statement:

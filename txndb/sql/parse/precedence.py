@@ -23,6 +23,7 @@ from txndb import limits
 from txndb.errors import SqlError, sql_error
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 OR, AND, NOT, IS, COMPARISON, LIKE, OPERATOR, ADD, MULTIPLY, POWER, AT, COLLATE, SIGN, CAST = range(1, 15)
 _NEVER: Final = 0
@@ -210,7 +211,7 @@ def number(value: int | Decimal, pos: int) -> ast.Literal:
 
 def too_deep(pos: int) -> SqlError:
     return sql_error(
-        "54001",
+        SqlState.STATEMENT_TOO_COMPLEX,
         "statement is nested too deeply",
         detail=f"A statement may be nested {limits.STATEMENT_DEPTH_MAX} levels deep.",
         position=pos,

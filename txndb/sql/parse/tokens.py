@@ -37,6 +37,7 @@ from txndb.lexical import (
 )
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import KEYWORDS
+from txndb.sqlstate import SqlState
 
 IDENTIFIER_BYTES_MAX: Final = 63
 
@@ -129,11 +130,11 @@ def truncate_identifier(name: str) -> str:
 def syntax_error(sql: str, token: Token) -> SqlError:
     """PostgreSQL's message for a token the grammar does not allow."""
     if token.kind == "EOF":
-        return sql_error("42601", "syntax error at end of input", position=token.start + 1)
+        return sql_error(SqlState.SYNTAX_ERROR, "syntax error at end of input", position=token.start + 1)
     return near_error("syntax error", sql, token.start, token.end)
 
 
-def near_error(what: str, sql: str, start: int, end: int, state: str = "42601") -> SqlError:
+def near_error(what: str, sql: str, start: int, end: int, state: str = SqlState.SYNTAX_ERROR) -> SqlError:
     return sql_error(state, f'{what} at or near "{sql[start:end]}"', position=start + 1)
 
 
@@ -146,7 +147,7 @@ _PLAIN_TOKENS: Final = re.compile(
 
 def _too_many_tokens() -> SqlError:
     return sql_error(
-        "54000",
+        SqlState.PROGRAM_LIMIT_EXCEEDED,
         f"a statement has more than {limits.STATEMENT_TOKENS_MAX} words, constants and marks",
         hint="Use COPY, or several statements.",
     )
@@ -155,7 +156,9 @@ def _too_many_tokens() -> SqlError:
 def check_length(sql: str) -> None:
     """Raise 54000 for a text that is plainly over a limit, in a fraction of the time that scanning it would take."""
     if len(sql) > limits.STATEMENT_BYTES_MAX:
-        raise sql_error("54000", f"statement is longer than {limits.STATEMENT_BYTES_MAX} bytes")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"statement is longer than {limits.STATEMENT_BYTES_MAX} bytes"
+        )
     if len(sql) < limits.STATEMENT_TOKENS_MAX:
         return
     at = 0
@@ -178,7 +181,9 @@ def tokenize(sql: str) -> list[Token]:
     at = 0
     if "\0" in sql:
         raise sql_error(
-            "22021", 'invalid byte sequence for encoding "UTF8": 0x00', position=sql.index("\0") + 1
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE,
+            'invalid byte sequence for encoding "UTF8": 0x00',
+            position=sql.index("\0") + 1,
         )
     while True:
         if len(tokens) >= turn:
@@ -286,7 +291,7 @@ def _parameter(sql: str, digits: str, start: int, end: int) -> Token:
     if junk is not None:
         raise near_error("trailing junk after parameter", sql, start, end + 1)
     if not 1 <= len(digits) <= 9 or not 0 < int(digits) <= 65_535:
-        raise sql_error("42P02", f"there is no parameter ${digits}", position=start + 1)
+        raise sql_error(SqlState.UNDEFINED_PARAMETER, f"there is no parameter ${digits}", position=start + 1)
     return Token("PARAM", digits, start, end)
 
 
@@ -335,9 +340,17 @@ def _escape_string(sql: str, start: int) -> Token:
         value = out.decode("utf-8", "surrogatepass")
         value = value.encode("utf-16", "surrogatepass").decode("utf-16")  # joins surrogate pairs
     except UnicodeDecodeError as error:
-        raise sql_error("22021", 'invalid byte sequence for encoding "UTF8"', position=start + 1) from error
+        raise sql_error(
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE,
+            'invalid byte sequence for encoding "UTF8"',
+            position=start + 1,
+        ) from error
     if "\0" in value:
-        raise sql_error("22021", 'invalid byte sequence for encoding "UTF8": 0x00', position=start + 1)
+        raise sql_error(
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE,
+            'invalid byte sequence for encoding "UTF8": 0x00',
+            position=start + 1,
+        )
     return Token("STRING", value, start, end)
 
 
@@ -354,7 +367,7 @@ def _unescape(sql: str, escape: re.Match[str], start: int) -> bytes:
         return chr(code).encode("utf-8", "surrogatepass")
     if malformed is not None:
         raise sql_error(
-            "22025",
+            SqlState.INVALID_ESCAPE_SEQUENCE,
             "invalid Unicode escape",
             hint="Unicode escapes must be \\uXXXX or \\UXXXXXXXX.",
             position=start + 1,
@@ -372,11 +385,19 @@ def _bit_string(sql: str, start: int) -> Token:
     if sql[start] in "bB":
         for digit in digits:
             if digit not in "01":
-                raise sql_error("22P02", f'"{digit}" is not a valid binary digit', position=start + 1)
+                raise sql_error(
+                    SqlState.INVALID_TEXT_REPRESENTATION,
+                    f'"{digit}" is not a valid binary digit',
+                    position=start + 1,
+                )
         return Token("BITSTRING", digits, start, end)
     for digit in digits:
         if digit not in "0123456789abcdefABCDEF":
-            raise sql_error("22P02", f'"{digit}" is not a valid hexadecimal digit', position=start + 1)
+            raise sql_error(
+                SqlState.INVALID_TEXT_REPRESENTATION,
+                f'"{digit}" is not a valid hexadecimal digit',
+                position=start + 1,
+            )
     return Token("BITSTRING", "".join(f"{int(d, 16):04b}" for d in digits), start, end)
 
 
@@ -400,14 +421,14 @@ def _unicode_token(sql: str, start: int) -> Token:
         digits = escape[1] or escape[2]
         if digits is None:
             raise sql_error(
-                "42601",
+                SqlState.SYNTAX_ERROR,
                 "invalid Unicode escape",
                 hint="Unicode escapes must be \\XXXX or \\+XXXXXX.",
                 position=start + 1,
             )
         code = int(digits, 16)
         if not 0 < code <= 0x10FFFF or 0xD800 <= code < 0xE000:
-            raise sql_error("42601", "invalid Unicode escape value", position=start + 1)
+            raise sql_error(SqlState.SYNTAX_ERROR, "invalid Unicode escape value", position=start + 1)
         return chr(code)
 
     value = _UNICODE_RE.sub(decode, "".join(parts).replace(quote * 2, quote))

@@ -9,6 +9,7 @@ from txndb.sql.executor.routine_runtime import TriggerEvent
 from txndb.sql.types.core import REGCONFIG, TSVECTOR
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.search import words
+from txndb.sqlstate import SqlState
 
 
 def update_search_column(firing: TriggerEvent) -> Record:
@@ -16,20 +17,29 @@ def update_search_column(firing: TriggerEvent) -> Record:
     its column, and the columns of text."""
     trigger, row = firing.trigger, firing.new
     if row is None or trigger.timing != "BEFORE":
-        raise sql_error("XX000", f"{trigger.built_in} must be fired BEFORE each row of an INSERT or UPDATE")
+        raise sql_error(
+            SqlState.INTERNAL_ERROR,
+            f"{trigger.built_in} must be fired BEFORE each row of an INSERT or UPDATE",
+        )
     if len(trigger.arguments) < 3:
         raise sql_error(
-            "XX000", f"{trigger.built_in} needs a tsvector column, a configuration and text columns"
+            SqlState.INTERNAL_ERROR,
+            f"{trigger.built_in} needs a tsvector column, a configuration and text columns",
         )
     target, configuration, *sources = trigger.arguments
     place = _place(row, target, "tsvector")
     if trigger.built_in.endswith("_column"):
         if (oid := row[_place(row, configuration, "regconfig")]) is None:
-            raise sql_error("22004", f'configuration column "{configuration}" must not be null')
+            raise sql_error(
+                SqlState.NULL_VALUE_NOT_ALLOWED, f'configuration column "{configuration}" must not be null'
+            )
     elif "." in configuration:
         oid = words.configuration(configuration)
     else:
-        raise sql_error("22023", f'text search configuration name "{configuration}" must be schema-qualified')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f'text search configuration name "{configuration}" must be schema-qualified',
+        )
     places = [_place(row, name, "character") for name in sources]
     is_assigned = any(firing.table.column_at(position).name in sources for position in firing.assigned)
     if firing.old is not None and not is_assigned and all(row[at] == firing.old[at] for at in places):
@@ -41,9 +51,9 @@ def update_search_column(firing: TriggerEvent) -> Record:
 
 def _place(row: Record, name: str, kind: str) -> int:
     if name not in row.names:
-        raise sql_error("42703", f'column "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_COLUMN, f'column "{name}" does not exist')
     type_ = row.types[place := row.names.index(name)]
     fits = {"tsvector": type_.oid == TSVECTOR.oid, "regconfig": type_.oid == REGCONFIG.oid}
     if not fits.get(kind, type_.category == "S"):
-        raise sql_error("42804", f'column "{name}" is not of {kind} type')
+        raise sql_error(SqlState.DATATYPE_MISMATCH, f'column "{name}" is not of {kind} type')
     return place

@@ -47,6 +47,7 @@ from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
 from txndb.sql.session.transactions import UNNAMED
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
 from txndb.sql.types.nested.records import type_of_record
+from txndb.sqlstate import SqlState
 from txndb.txn.api import ReadView
 
 T = TypeVar("T")
@@ -152,7 +153,9 @@ class CallStack:
                 return value
             source = type_of_record(value)
         elif wanted == RECORD:
-            raise sql_error("42804", "cannot assign non-composite value to a record variable")
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH, "cannot assign non-composite value to a record variable"
+            )
         return self.cached((source, target), lambda st: converter(st, source, target))(
             value, self.context.env
         )
@@ -302,7 +305,8 @@ class CallStack:
 def in_use(what: str, table: str) -> SqlError:
     """Build the error for a violation of invariant 4."""
     return sql_error(
-        "55006", f'cannot {what} "{table}" because it is being used by active queries in this session'
+        SqlState.OBJECT_IN_USE,
+        f'cannot {what} "{table}" because it is being used by active queries in this session',
     )
 
 

@@ -17,6 +17,7 @@ from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.types.core import INT4, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of
+from txndb.sqlstate import SqlState
 
 
 async def _single_batch(rows: list[Any]) -> AsyncIterator[list[Any]]:
@@ -28,7 +29,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     call_stack = frame.call_stack
     opened, name = call_stack.session.queries.cursors, _name(frame, step.slot)
     if name in opened:
-        raise sql_error("42P03", f'cursor "{name}" already in use')
+        raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{name}" already in use')
     for slot, value in step.arguments:
         frame.assign(pl.Place(slot), *frame.evaluate(value))
     rows, made = frame.rows(step.query)
@@ -43,7 +44,8 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
 def _name(frame: Activation, slot: int) -> str | None:
     if frame.declared[slot].type.name != "refcursor":
         raise sql_error(
-            "42804", f'variable "{frame.variable(slot).name}" must be of type cursor or refcursor'
+            SqlState.DATATYPE_MISMATCH,
+            f'variable "{frame.variable(slot).name}" must be of type cursor or refcursor',
         )
     return cast(str | None, frame.values[slot])
 
@@ -52,10 +54,12 @@ def cursor_of(frame: Activation, slot: int) -> Cursor:
     """The open cursor that a variable names."""
     name = _name(frame, slot)
     if name is None:
-        raise sql_error("22004", f'cursor variable "{frame.variable(slot).name}" is null')
+        raise sql_error(
+            SqlState.NULL_VALUE_NOT_ALLOWED, f'cursor variable "{frame.variable(slot).name}" is null'
+        )
     found = cursors.find(frame.call_stack.session.queries.cursors, name)
     if getattr(found.stream, "ag_running", False):  # its own query has called this function
-        raise sql_error("55000", f'portal "{name}" cannot be run')
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{name}" cannot be run')
     return found
 
 
@@ -74,7 +78,7 @@ def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
     cursor = cursor_of(frame, step.slot)
     count = frame.value(step.count, INT4) if isinstance(step.count, pl.Sql) else step.count
     if count is None and step.count is not None:
-        raise sql_error("22004", "relative or absolute cursor position is null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "relative or absolute cursor position is null")
     rows = wait(cursor.fetch(ast.FetchCursor("", step.direction, count)))
     if step.into:
         frame.assign_row(step.into, rows[0] if rows else None, row_class(cursor))

@@ -27,6 +27,7 @@ from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types import format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
+from txndb.sqlstate import SqlState
 
 
 class StatementOutcome(NamedTuple):
@@ -78,17 +79,17 @@ class Activation:
     def evaluate(self, sql: pl.Sql) -> tuple[Any, SqlType]:
         """An expression's value and type."""
         if not isinstance(sql.node, ast.Query):
-            raise sql_error("42601", "INTO is not allowed in an expression")
+            raise sql_error(SqlState.SYNTAX_ERROR, "INTO is not allowed in an expression")
         planned = self.planned(sql)
         assert planned.made is not None
         types = planned.made.types
         if planned.evaluate is not None:
             return planned.evaluate((), self.values, self.env)[0], types[0]
         if len(types) != 1:
-            raise sql_error("42601", f"query returned {len(types)} columns")
+            raise sql_error(SqlState.SYNTAX_ERROR, f"query returned {len(types)} columns")
         rows = self._run(planned, self.values, 2).rows
         if len(rows) > 1:
-            raise sql_error("21000", "query returned more than one row")
+            raise sql_error(SqlState.CARDINALITY_VIOLATION, "query returned more than one row")
         return rows[0][0] if rows else None, types[0]
 
     def value(self, sql: pl.Sql, wanted: SqlType) -> Any:
@@ -115,7 +116,9 @@ class Activation:
         """All rows of a statement that must have a result, and their class."""
         _, rows, made = self.query(sql)
         if made is None:
-            raise sql_error("42P11", "cannot open a statement that returns no rows as cursor")
+            raise sql_error(
+                SqlState.INVALID_CURSOR_DEFINITION, "cannot open a statement that returns no rows as cursor"
+            )
         return rows, made
 
     def _must_be_volatile(self, what: str) -> None:
@@ -167,7 +170,7 @@ class Activation:
         """Run EXECUTE. Of the function's variables, it sees only the transition tables."""
         text = self.text(sql.text)
         if text is None:
-            raise sql_error("22004", "query string argument of EXECUTE is null")
+            raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "query string argument of EXECUTE is null")
         given = [self._parameter(argument) for argument in sql.using]
         slots = {}
         for name, slot in self.program.body.given.slots.items():
@@ -208,7 +211,7 @@ class Activation:
             message = (
                 f'null value cannot be assigned to variable "{self.variable(slot).name}" declared NOT NULL'
             )
-            raise sql_error("22004", message)
+            raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, message)
         self.values[slot] = self.call_stack.convert(value, type_, self.declared[slot])
 
     def _assign_field(self, place: pl.Place, value: Any, type_: SqlType) -> None:
@@ -225,7 +228,7 @@ class Activation:
             now = self._type_now(place.slot)
             made = class_of(fields_of(st.catalog, now))
             if place.field not in made.names:
-                raise sql_error("42703", f'record "{name}" has no field "{place.field}"')
+                raise sql_error(SqlState.UNDEFINED_COLUMN, f'record "{name}" has no field "{place.field}"')
             at = made.names.index(place.field)
             return made, at, declared_fields(st.catalog, now)[at]
 
@@ -259,12 +262,14 @@ class Activation:
         )
         if result != RECORD and [t.oid for t in types] != [t.oid for t in wanted]:
             detail = f"It has ({', '.join(map(str, types))}), not ({', '.join(map(str, wanted))})."
-            raise sql_error("42804", message, detail=detail)
+            raise sql_error(SqlState.DATATYPE_MISMATCH, message, detail=detail)
 
     def must_have_width(self, count: int) -> None:
         """Raise 42804 unless the function's result rows have `count` fields."""
         if len(fields_of(self.call_stack.catalog(), self.program.result.type)) not in (0, count):
-            raise sql_error("42804", "function return row and query-specified return row do not match")
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH, "function return row and query-specified return row do not match"
+            )
 
     def result(self, value: Any, type_: SqlType) -> Any:
         """Convert a value to the function's result type."""

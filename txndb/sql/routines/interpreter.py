@@ -26,6 +26,7 @@ from txndb.sql.routines.loops import rounds_of
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import BOOL, INT8, RECORD, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
+from txndb.sqlstate import SqlState
 
 Leaving = pl.Jump | pl.Return | None
 
@@ -41,7 +42,7 @@ _STACKED: Final = {
     "table_name": "table",
     "schema_name": "schema",
 }
-_NOT_OTHERS: Final = ("57014", "P0004")
+_NOT_OTHERS: Final = (SqlState.QUERY_CANCELED, SqlState.ASSERT_FAILURE)
 
 
 class _Procedures(Protocol):
@@ -85,7 +86,10 @@ class Interpreter:
         if self.frame.program.outputs:
             return self._outputs()
         if self._function.result.type_oid != VOID.oid:
-            raise sql_error("2F005", "control reached end of function without RETURN")
+            raise sql_error(
+                SqlState.FUNCTION_EXECUTED_NO_RETURN_STATEMENT,
+                "control reached end of function without RETURN",
+            )
         return ""
 
     def _steps(self, steps: pl.Steps) -> Leaving:
@@ -137,7 +141,9 @@ class Interpreter:
             if self.frame.value(condition, BOOL):
                 return self._steps(body)
         if step.otherwise is None:
-            raise sql_error("20000", "case not found", hint="CASE statement is missing ELSE part.")
+            raise sql_error(
+                SqlState.CASE_NOT_FOUND, "case not found", hint="CASE statement is missing ELSE part."
+            )
         return self._steps(step.otherwise)
 
     # --- loops
@@ -189,7 +195,8 @@ class Interpreter:
         if value is not None and wanted.kind == "record" and type_ != wanted:
             if type_.kind != "record":
                 raise sql_error(
-                    "42804", "cannot return non-composite value from function returning composite type"
+                    SqlState.DATATYPE_MISMATCH,
+                    "cannot return non-composite value from function returning composite type",
                 )
             frame.must_fit(field_types(value), "returned record type does not match expected record type")
         return frame.result(value, type_)
@@ -244,15 +251,17 @@ class Interpreter:
         if not step.into:
             if made is not None and not step.discards:
                 raise sql_error(
-                    "42601", "query has no destination for result data", hint="PERFORM discards results."
+                    SqlState.SYNTAX_ERROR,
+                    "query has no destination for result data",
+                    hint="PERFORM discards results.",
                 )
             return None
         if made is None:
-            raise sql_error("42601", "INTO used with a command that cannot return data")
+            raise sql_error(SqlState.SYNTAX_ERROR, "INTO used with a command that cannot return data")
         if not rows and step.strict:
-            raise sql_error("P0002", "query returned no rows")
+            raise sql_error(SqlState.NO_DATA_FOUND, "query returned no rows")
         if len(rows) > 1 and (step.strict or isinstance(node, ast.Insert | ast.Update | ast.Delete)):
-            raise sql_error("P0003", "query returned more than one row")
+            raise sql_error(SqlState.TOO_MANY_ROWS, "query returned more than one row")
         return frame.assign_row(step.into, rows[0] if rows else None, made)
 
     def _call(self, sql: pl.Sql, call: ast.FunctionCall) -> None:
@@ -279,12 +288,12 @@ class Interpreter:
             else ()
         )
         if parts not in sql.slots and parts[:-1] not in sql.slots:
-            raise sql_error("42601", "the argument for an output parameter is not writable")
+            raise sql_error(SqlState.SYNTAX_ERROR, "the argument for an output parameter is not writable")
         place = (
             pl.Place(sql.slots[parts]) if parts in sql.slots else pl.Place(sql.slots[parts[:-1]], parts[-1])
         )
         if self.frame.variable(place.slot).constant:
-            raise sql_error("22005", f'variable "{parts[-1]}" is declared CONSTANT')
+            raise sql_error(SqlState.ERROR_IN_ASSIGNMENT, f'variable "{parts[-1]}" is declared CONSTANT')
         return place
 
     def _may_commit(self) -> bool:
@@ -292,7 +301,7 @@ class Interpreter:
 
     def _end_transaction(self, step: pl.EndTransaction) -> None:
         if not self._may_commit():
-            raise sql_error("2D000", "invalid transaction termination")
+            raise sql_error(SqlState.INVALID_TRANSACTION_TERMINATION, "invalid transaction termination")
         self._call_stack.next_transaction(commit=step.commits)
 
     def _fetch(self, step: pl.Fetch) -> None:
@@ -310,11 +319,16 @@ class Interpreter:
         for name, sql in step.options:
             text = self.frame.text(sql)
             if text is None:
-                raise sql_error("22004", "RAISE statement option cannot be null")
+                raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "RAISE statement option cannot be null")
             if name in given:
-                raise sql_error("42601", f"RAISE option already specified: {name.upper()}")
+                raise sql_error(SqlState.SYNTAX_ERROR, f"RAISE option already specified: {name.upper()}")
             given[name] = text
-        condition = given.pop("errcode", {"EXCEPTION": "P0001", "WARNING": "01000"}.get(step.level, "00000"))
+        condition = given.pop(
+            "errcode",
+            {"EXCEPTION": SqlState.RAISE_EXCEPTION, "WARNING": SqlState.WARNING}.get(
+                step.level, SqlState.SUCCESSFUL_COMPLETION
+            ),
+        )
         error = sql_error(codes_of(condition)[0], given.pop("message", condition), position=0, **given)
         if step.level == "EXCEPTION":
             raise error
@@ -325,11 +339,14 @@ class Interpreter:
             step.condition
         ):
             message = None if step.message is None else self.frame.text(step.message)
-            raise sql_error("P0004", message or "assertion failed")
+            raise sql_error(SqlState.ASSERT_FAILURE, message or "assertion failed")
 
     def _being_handled(self, what: str) -> TxndbError:
         if self._handled is None:
-            raise sql_error("0Z002", f"{what} cannot be used outside an exception handler")
+            raise sql_error(
+                SqlState.STACKED_DIAGNOSTICS_ACCESSED_WITHOUT_ACTIVE_HANDLER,
+                f"{what} cannot be used outside an exception handler",
+            )
         return self._handled
 
     def _diagnostics(self, step: pl.Diagnostics) -> None:

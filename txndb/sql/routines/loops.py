@@ -14,6 +14,7 @@ from txndb.sql.routines.frame import Activation
 from txndb.sql.types.core import INT4, element_of
 from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import Record
+from txndb.sqlstate import SqlState
 
 
 def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
@@ -31,7 +32,7 @@ def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
 def _number(frame: Activation, sql: pl.Sql, what: str) -> int:
     value: int | None = frame.value(sql, INT4)
     if value is None:
-        raise sql_error("22004", f"{what} of FOR loop cannot be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, f"{what} of FOR loop cannot be null")
     return value
 
 
@@ -39,7 +40,7 @@ def _numbers(frame: Activation, slot: int, over: pl.Counting) -> Generator[None,
     first, last = _number(frame, over.first, "lower bound"), _number(frame, over.last, "upper bound")
     by = 1 if over.by is None else _number(frame, over.by, "BY value")
     if by <= 0:
-        raise sql_error("22023", "BY value of FOR loop must be greater than zero")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "BY value of FOR loop must be greater than zero")
     for number in range(first, last - 1, -by) if over.reverse else range(first, last + 1, by):
         frame.values[slot] = number
         yield
@@ -73,17 +74,21 @@ def _elements(
 ) -> Generator[None, None, None]:
     array, type_ = frame.evaluate(over.array)
     if array is None:
-        raise sql_error("22004", "FOREACH expression must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "FOREACH expression must not be null")
     element, dimensions = element_of(type_), len(shape(array))
     if element is None:
-        raise sql_error("42804", f"FOREACH expression must yield an array, not type {type_}")
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, f"FOREACH expression must yield an array, not type {type_}"
+        )
     if over.dimensions > dimensions:
         raise sql_error(
-            "2202E", f"slice dimension ({over.dimensions}) is out of the valid range 0..{dimensions}"
+            SqlState.ARRAY_SUBSCRIPT_ERROR,
+            f"slice dimension ({over.dimensions}) is out of the valid range 0..{dimensions}",
         )
     if not places[0].field and bool(over.dimensions) != bool(frame.declared[places[0].slot].type.element):
         raise sql_error(
-            "42804", f"FOREACH loop variable must {'' if over.dimensions else 'not '}be of an array type"
+            SqlState.DATATYPE_MISMATCH,
+            f"FOREACH loop variable must {'' if over.dimensions else 'not '}be of an array type",
         )
     items = [array] if array else []
     for _ in range(dimensions - over.dimensions):
@@ -94,5 +99,5 @@ def _elements(
         elif element.kind == "record":
             frame.assign_row(places, item, Record if item is None else type(item))
         else:
-            raise sql_error("42804", "cannot assign non-composite value to a row variable")
+            raise sql_error(SqlState.DATATYPE_MISMATCH, "cannot assign non-composite value to a row variable")
         yield

@@ -42,6 +42,7 @@ from txndb.sql.routines.interpreter import Interpreter
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import TRIGGER, VOID
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 
@@ -173,7 +174,7 @@ class Routines:
     def _run(self, frame: Activation) -> Any:
         call_stack, function, code = self.call_stack, frame.program.function, frame.program.body.code
         if len(call_stack.places) >= DEPTH_MAX:
-            raise sql_error("54001", "stack depth limit exceeded")
+            raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
         call_stack.step()
         if isinstance(code, list):
             work = partial(run_sql_function, frame, code)
@@ -189,7 +190,7 @@ class Routines:
         try:
             return work() if len(call_stack.places) % CALLS_A_STACK else on_new_stack(work)
         except RecursionError:
-            raise sql_error("54001", "stack depth limit exceeded") from None
+            raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
         except TxndbError as error:
             error.position, error.row = 0, None  # of a statement that the client has not sent
             error.context = error.context or call_stack.backtrace()
@@ -255,7 +256,7 @@ class Routines:
 def _function(st: BindContext, function_id: int) -> FunctionDesc:
     found = st.catalog.by_id(function_id)
     if not isinstance(found, FunctionDesc):
-        raise sql_error("42883", f"function with OID {function_id} does not exist")
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, f"function with OID {function_id} does not exist")
     return found
 
 

@@ -16,6 +16,7 @@ from txndb.sql.session.redaction import for_log
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+from txndb.sqlstate import SqlState
 
 QUERY_CHARS: Final = 1023
 
@@ -109,6 +110,10 @@ class BackendStatus:
         if not terminate:
             self._guard.cancel()
             return
-        self._guard.end(SessionTimeoutError("57P01", "terminating connection due to administrator command"))
+        self._guard.end(
+            SessionTimeoutError(
+                SqlState.ADMIN_SHUTDOWN, "terminating connection due to administrator command"
+            )
+        )
         if self.on_end is not None:
             self.on_end()

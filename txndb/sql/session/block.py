@@ -37,6 +37,7 @@ from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.sql.statistics.cache import TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
+from txndb.sqlstate import SqlState
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
 from txndb.versions import Since
 
@@ -214,9 +215,15 @@ class Block:
         if level == self.isolation:
             return
         if self.started:
-            raise sql_error("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            raise sql_error(
+                SqlState.ACTIVE_SQL_TRANSACTION,
+                "SET TRANSACTION ISOLATION LEVEL must be called before any query",
+            )
         if self.savepoints:
-            raise sql_error("25001", "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
+            raise sql_error(
+                SqlState.ACTIVE_SQL_TRANSACTION,
+                "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction",
+            )
         self.isolation = level
         if self.txn is not None:
             self.reads_committed = (
@@ -229,26 +236,39 @@ class Block:
         if read_only:
             self.writes_refused = True  # PostgreSQL allows this at any time
         elif self.read_only and self.savepoints:
-            raise sql_error("25001", "cannot set transaction read-write mode inside a read-only transaction")
+            raise sql_error(
+                SqlState.ACTIVE_SQL_TRANSACTION,
+                "cannot set transaction read-write mode inside a read-only transaction",
+            )
         elif self.read_only:
-            raise sql_error("25001", "transaction read-write mode must be set before any query")
+            raise sql_error(
+                SqlState.ACTIVE_SQL_TRANSACTION, "transaction read-write mode must be set before any query"
+            )
 
     def write_txn(self, what: str) -> Txn:
         """Return the transaction to write through, or raise 25006 if it is read-only."""
         if self.txn is None or self.writes_refused:
-            raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+            raise sql_error(
+                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
+            )
         return self.txn
 
     def export_snapshot(self, process_id: int) -> str:
         """Return the identifier of a snapshot that other transactions may import while this one is open."""
         kv = self.services.kv
         if kv.version_in_use < Since.EXPORTED_SNAPSHOTS:
-            raise sql_error("0A000", "snapshots cannot be exported before all members run this release")
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                "snapshots cannot be exported before all members run this release",
+            )
         if self.savepoints:
-            raise sql_error("25001", "cannot export a snapshot from a subtransaction")
+            raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, "cannot export a snapshot from a subtransaction")
         shared = self.shared_snapshots = self.shared_snapshots or {}
         if len(shared) >= EXPORTED_SNAPSHOTS_MAX:
-            raise sql_error("54000", f"a transaction may export at most {EXPORTED_SNAPSHOTS_MAX} snapshots")
+            raise sql_error(
+                SqlState.PROGRAM_LIMIT_EXCEEDED,
+                f"a transaction may export at most {EXPORTED_SNAPSHOTS_MAX} snapshots",
+            )
         at = (self.snapshot or kv.snapshot()).fix()
         shared[identifier := f"{process_id:08X}-{at:016X}-1"] = at
         return identifier
@@ -534,7 +554,7 @@ class Block:
         for i in range(len(self.savepoints) - 1, -1, -1):
             if self.savepoints[i].name == name:
                 return i
-        raise sql_error("3B001", f'savepoint "{name}" does not exist')
+        raise sql_error(SqlState.INVALID_SAVEPOINT_SPECIFICATION, f'savepoint "{name}" does not exist')
 
     def release_savepoint(self, name: str) -> None:
         """Run RELEASE SAVEPOINT. READ ONLY set after the savepoint ends with it."""
@@ -553,7 +573,8 @@ class Block:
         at = self._find(name)
         if self.dead:
             raise sql_error(
-                "25P02", "current transaction is aborted, commands ignored until end of transaction block"
+                SqlState.IN_FAILED_SQL_TRANSACTION,
+                "current transaction is aborted, commands ignored until end of transaction block",
             )
         found = self.savepoints[at]
         if self.txn is not None:

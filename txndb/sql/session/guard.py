@@ -25,6 +25,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 CANCEL_AGAIN_S: Final = 0.05
@@ -212,7 +213,11 @@ class Guard:
     def cancel_reason(self) -> TxndbError | None:
         """Return the cancel request or timeout that interrupts the statement, or None if its session is ending."""
         error = self._cancelled
-        return None if error is None or isinstance(error, ClientGoneError) or error.code == "57P01" else error
+        return (
+            None
+            if error is None or isinstance(error, ClientGoneError) or error.code == SqlState.ADMIN_SHUTDOWN
+            else error
+        )
 
     def defer_interrupts(self) -> None:
         """Protect the rest of the running statement from interruption, because it has already taken effect."""

@@ -17,6 +17,7 @@ from txndb.sql.catalog.descriptors import RoleDesc, plain_role
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.session.settings import AUTHORIZATION, ROLE, Settings
+from txndb.sqlstate import SqlState
 
 
 class Identity:
@@ -36,19 +37,26 @@ class Identity:
         may = self._functions.info.acl_checker(catalog)
         if key not in (ROLE, AUTHORIZATION):
             if not may.superuser:
-                raise sql_error("42501", f'permission denied to set parameter "{key}"')
+                raise sql_error(
+                    SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set parameter "{key}"'
+                )
             return
         if self._acting is not None:
-            raise sql_error("42501", f'cannot set parameter "{key}" within security-definer function')
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE,
+                f'cannot set parameter "{key}" within security-definer function',
+            )
         if value is None or (key, value) == (ROLE, "none"):
             return
         role = catalog.role(value)
         if role is None:
-            raise sql_error("22023", f'role "{value}" does not exist')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'role "{value}" does not exist')
         if key == ROLE and not may.of(self.session_user.id).is_member(role.id):
-            raise sql_error("42501", f'permission denied to set role "{value}"')
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set role "{value}"')
         if key == AUTHORIZATION and role.id != self.login.id and not may.of(self.login.id).superuser:
-            raise sql_error("42501", f'permission denied to set session authorization "{value}"')
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set session authorization "{value}"'
+            )
         self._permitted[key, value] = role
 
     def take_settings(self) -> None:

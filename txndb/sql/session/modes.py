@@ -18,6 +18,7 @@ from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
 from txndb.sql.session.transactions import Transactions
+from txndb.sqlstate import SqlState
 
 
 async def open_block(
@@ -69,7 +70,7 @@ async def set_modes(
         return
     if block.started or block.savepoints:
         if modes.as_of is not None:
-            raise sql_error("25001", "AS OF SYSTEM TIME must be set before any query")
+            raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, "AS OF SYSTEM TIME must be set before any query")
         block.set_read_only(bool(modes.read_only))
         return
     read_only = block.read_only if modes.read_only is None else modes.read_only
@@ -80,18 +81,22 @@ async def set_modes(
 async def import_snapshot(transactions: Transactions, block: Block, identifier: str) -> None:
     """Run SET TRANSACTION SNAPSHOT. The transaction becomes a historical one, and so read-only."""
     if block.started or block.savepoints:
-        raise sql_error("25001", "SET TRANSACTION SNAPSHOT must be called before any query")
+        raise sql_error(
+            SqlState.ACTIVE_SQL_TRANSACTION, "SET TRANSACTION SNAPSHOT must be called before any query"
+        )
     if block.isolation in WEAK_LEVELS:
         message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
-        raise sql_error("0A000", message)
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
     info = transactions.context.info
     sessions = (await info.sessions.survey()).sessions
     exporter = next((one for one in sessions if identifier and identifier in one.snapshots), None)
     if exporter is None:
         hint = "The transaction that has exported a snapshot must still be open."
-        raise sql_error("22023", f'invalid snapshot identifier: "{identifier}"', hint=hint)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'invalid snapshot identifier: "{identifier}"', hint=hint
+        )
     if exporter.database_id != info.database_id:
-        raise sql_error("0A000", "cannot import a snapshot from a different database")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot import a snapshot from a different database")
     at = Timestamp(exporter.snapshots[identifier])
     made = transactions.new_block(explicit=True, read_only=True, at=at, isolation=block.isolation)
     made.shared_snapshots = {"": at}

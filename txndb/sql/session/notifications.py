@@ -22,6 +22,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import TEXT, VOID
+from txndb.sqlstate import SqlState
 from txndb.txn.api import KV
 from txndb.versions import Since
 
@@ -131,11 +132,11 @@ class Inbox:
     def notify(self, channel: str, payload: str) -> None:
         """Run NOTIFY or pg_notify() in the running transaction."""
         if not channel:
-            raise sql_error("22023", "channel name cannot be empty")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "channel name cannot be empty")
         if len(channel.encode()) > CHANNEL_BYTES_MAX:
-            raise sql_error("22023", "channel name too long")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "channel name too long")
         if len(payload.encode()) > PAYLOAD_BYTES_MAX:
-            raise sql_error("22023", "payload string too long")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "payload string too long")
         self.queue_action(("notify", channel, payload), cast(HasPendingNotifies | None, self.info.running))
 
     def grant(self, pending_notifies: Iterable[PendingAction]) -> None:
@@ -180,7 +181,7 @@ class PendingNotifies:
     def add(self, action: PendingAction) -> None:
         """Queue an action, unless it is a duplicate notification."""
         if len(self._made) >= PENDING_ACTIONS_MAX:
-            raise sql_error("54000", "too many notifications in one transaction")
+            raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, "too many notifications in one transaction")
         if action[0] == "notify":
             if action in self._sent:
                 return

@@ -16,6 +16,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, ClusterSessions
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT4, INT8, array_of
+from txndb.sqlstate import SqlState
 
 LOOK_AGAIN_S: Final = 0.05
 
@@ -119,7 +120,7 @@ class Sessions:
             if one.process_id in victims and one.no_wound_request() == request:
                 others = ", ".join(map(str, survey.blocking()[one.process_id]))
                 detail = f"Process {one.process_id} waits for a row; blocked by process {others}."
-                one.interrupt(sql_error("40P01", "deadlock detected", detail=detail))
+                one.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
 
 
 def _signalling(*, terminate: bool) -> Callable[..., Any]:
@@ -137,7 +138,7 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
             return not wait_ms or await _has_ended(info.sessions, process_id, wait_ms / 1000)
 
         if wait_ms < 0:
-            raise sql_error("22003", '"timeout" must not be negative')
+            raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, '"timeout" must not be negative')
         return wait(send())
 
     return signal

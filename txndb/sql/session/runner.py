@@ -38,6 +38,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.transactions import Transactions
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 
@@ -181,7 +182,7 @@ class QueryRunner:
             try:
                 _, found = await self._planner.planned(source, used)
             except SqlError as error:
-                if error.code == "42501":
+                if error.code == SqlState.INSUFFICIENT_PRIVILEGE:
                     plan = await self._planner.described(source, used)
                     made.describe(plan.param_types, column_infos(plan.output) if itself else None)
                     return

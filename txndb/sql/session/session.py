@@ -51,6 +51,7 @@ from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import type_by_oid
+from txndb.sqlstate import SqlState
 
 _ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
@@ -102,7 +103,7 @@ class Session:
         self.temporary = TemporaryTables(context.info, self.run_text)
         context.info.cursors = self.queries.rows
         context.info.prepared = self.prepared.rows
-        context.locks.warn = lambda text: self.notice("WARNING", "01000", text)
+        context.locks.warn = lambda text: self.notice("WARNING", SqlState.WARNING, text)
         context.info.parameters = FunctionParameters(self.transactions)
 
     # --- the caller's interface
@@ -287,7 +288,7 @@ class Session:
                 raise
             raise await self.transactions.failed(error) from None
         except RecursionError:
-            deep = sql_error("54001", "stack depth limit exceeded")
+            deep = sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
             raise (deep if block is None else await self.transactions.failed(deep)) from None
         finally:
             self._count(source, began_us, result)
@@ -431,7 +432,9 @@ class Session:
 
     async def _prepare(self, name: str, sql: str, param_oids: Sequence[int]) -> PreparedStatement:
         if name and self.is_prepared(name):
-            raise sql_error("42P05", f'prepared statement "{name}" already exists')
+            raise sql_error(
+                SqlState.DUPLICATE_PREPARED_STATEMENT, f'prepared statement "{name}" already exists'
+            )
         source = Source(sql, kinds=tuple(param_oids), client_params=True)
         source.param_types = tuple(type_by_oid(oid) if oid else None for oid in param_oids)
         statements = await interruptible(partial(self.services.parsed, sql))
@@ -481,15 +484,18 @@ class Session:
         prepared = self.prepared.by_message.get(prepared_name)
         if prepared is None:
             named = f'prepared statement "{prepared_name}" does not exist'
-            raise sql_error("26000", named if prepared_name else "unnamed prepared statement does not exist")
+            raise sql_error(
+                SqlState.INVALID_SQL_STATEMENT_NAME,
+                named if prepared_name else "unnamed prepared statement does not exist",
+            )
         if len(params) != len(prepared.param_oids):
             raise sql_error(
-                "08P01",
+                SqlState.PROTOCOL_VIOLATION,
                 f"bind message supplies {len(params)} parameters, but prepared statement "
                 f'"{prepared_name}" requires {len(prepared.param_oids)}',
             )
         if portal and (portal in self.queries.portals or portal in self.queries.cursors):
-            raise sql_error("42P03", f'cursor "{portal}" already exists')
+            raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{portal}" already exists')
         if isinstance(prepared.source.node, ast.FetchCursor):  # the name may mean another cursor by now
             prepared.set_described(self.utilities.columns(self, prepared.source.node))
         block = self.transactions.current
@@ -508,7 +514,7 @@ class Session:
         if found is None and portal in self.queries.cursors:
             return await self.guard.run(self._run_cursor(portal, max_rows))
         if found is None:
-            raise sql_error("34000", f'portal "{portal}" does not exist')
+            raise sql_error(SqlState.INVALID_CURSOR_NAME, f'portal "{portal}" does not exist')
         self.backend_status.query = found.prepared.source.text
         work = self._run_portal(found, max_rows, final)
         return await (self.guard.run(work) if found.readable else self._guarded(work, found.prepared.source))
@@ -530,7 +536,9 @@ class Session:
         if portal.readable:
             return await self._read_on(portal, max_rows)
         if portal.done:
-            raise sql_error("55000", f'portal "{portal.name}" cannot be run anymore')
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{portal.name}" cannot be run anymore'
+            )
         node = self.planner.node(source)
         if not final and self.transactions.current is None and not opens_no_implicit_block(node):
             self.transactions.open_implicit()

@@ -14,6 +14,7 @@ from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
 from txndb.sql.types.search.words import CONFIGURATIONS
 from txndb.sql.types.zones import fixed_zone, session_zone
+from txndb.sqlstate import SqlState
 
 _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
 
@@ -31,9 +32,13 @@ def _encoding(value: str) -> str:
         return "SQL_ASCII"
     found = find_encoding(value)
     if found is None:
-        raise sql_error("22023", f'invalid value for parameter "client_encoding": "{value}"')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "client_encoding": "{value}"'
+        )
     if not found.codec:
-        raise sql_error("0A000", f"client_encoding {found.name} is not supported", hint="Use UTF8.")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, f"client_encoding {found.name} is not supported", hint="Use UTF8."
+        )
     return found.name
 
 
@@ -51,7 +56,9 @@ def _date_style(value: str, before: str) -> str:
     styles = {_DATE_STYLES[word] for word in given if word in _DATE_STYLES}
     orders = {_DATE_ORDERS[word] for word in given if word in _DATE_ORDERS}
     if len(styles) > 1 or len(orders) > 1 or given - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
-        raise sql_error("22023", f'invalid value for parameter "DateStyle": "{value}"')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "DateStyle": "{value}"'
+        )
     style, order = ("ISO, MDY" if "default" in given else before).split(", ")
     return f"{min(styles, default=style)}, {min(orders, default='DMY' if 'German' in styles else order)}"
 
@@ -68,7 +75,9 @@ MESSAGE_LEVELS: Final = {
 def _search_configuration(value: str) -> str:
     name = value.lower().removeprefix("pg_catalog.")
     if name not in CONFIGURATIONS.values():
-        raise sql_error("0A000", f'default_text_search_config "{name}" is not supported')
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, f'default_text_search_config "{name}" is not supported'
+        )
     return f"pg_catalog.{name}"
 
 
@@ -109,7 +118,9 @@ def must_be_session_setting(key: str) -> None:
     """Raise 55P02 for a setting that all sessions of a tenant share."""
     if key in TENANT_SETTINGS:
         hint = "A superuser sets it with ALTER ROLE or ALTER DATABASE."
-        raise sql_error("55P02", f'parameter "{key}" cannot be set for a session', hint=hint)
+        raise sql_error(
+            SqlState.CANT_CHANGE_RUNTIME_PARAM, f'parameter "{key}" cannot be set for a session', hint=hint
+        )
 
 
 def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]) -> None:
@@ -125,9 +136,9 @@ def _changeable(name: str) -> Parameter | None:
     """Return a parameter that sessions may set, or None for a custom one, whose name has a dot."""
     found = SETTINGS.get(name.lower())
     if found is None and "." not in name:
-        raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
     if found is not None and found.context[0] not in ("user", "superuser"):
-        raise sql_error("55P02", f'parameter "{found.name}" cannot be changed')
+        raise sql_error(SqlState.CANT_CHANGE_RUNTIME_PARAM, f'parameter "{found.name}" cannot be changed')
     return found
 
 
@@ -152,7 +163,7 @@ class Settings:
             return self.defaults[key]
         found = SETTINGS.get(key)
         if found is None:
-            raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
         return found.default
 
     def show(self, name: str) -> str:
@@ -171,7 +182,7 @@ class Settings:
         if normal is None:
             raise found.invalid(value)
         if (key, normal) in _UNSUPPORTED:
-            raise sql_error("0A000", f"{found.name} = {normal} is not supported")
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"{found.name} = {normal} is not supported")
         return normal
 
     def styles(self) -> Styles:

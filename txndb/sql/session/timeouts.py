@@ -20,6 +20,7 @@ from typing import Final
 
 from txndb.errors import LockTimeoutError, QueryCanceledError, RetryError, SessionTimeoutError, TxndbError
 from txndb.sql.session.settings import Settings
+from txndb.sqlstate import SqlState
 
 Bound = tuple[float, TxndbError]
 """A timeout: the seconds left and the error to raise."""
@@ -54,12 +55,15 @@ class Timeouts:
             if not self.idle_s:
                 return None
             return self.idle_s, SessionTimeoutError(
-                "57P05", "terminating connection due to idle-session timeout"
+                SqlState.IDLE_SESSION_TIMEOUT, "terminating connection due to idle-session timeout"
             )
         found: Bound | None = None
         if self.idle_transaction_s:
             text = "terminating connection due to idle-in-transaction timeout"
-            found = (self.idle_transaction_s, SessionTimeoutError("25P03", text))
+            found = (
+                self.idle_transaction_s,
+                SessionTimeoutError(SqlState.IDLE_IN_TRANSACTION_SESSION_TIMEOUT, text),
+            )
         return self._sooner(found, transaction_s)
 
     def _sooner(self, found: Bound | None, transaction_s: float) -> Bound | None:
@@ -68,7 +72,9 @@ class Timeouts:
         left_s = self.transaction_s - transaction_s
         if found is not None and found[0] <= left_s:
             return found
-        return left_s, SessionTimeoutError("25P04", "terminating connection due to transaction timeout")
+        return left_s, SessionTimeoutError(
+            SqlState.TRANSACTION_TIMEOUT, "terminating connection due to transaction timeout"
+        )
 
 
 class RetryDeadline:

@@ -14,6 +14,7 @@ from txndb.sql.system.relations import Row, View
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
 from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
+from txndb.sqlstate import SqlState
 
 
 def all_collations(view: View) -> Iterator[tuple[str, str]]:
@@ -56,7 +57,7 @@ def _collation_for(types: Types, context: CatalogContext, _value: object) -> str
     if type_.collation == INDETERMINATE or type_ == UNKNOWN:
         return None
     if not type_.is_collatable and type_.oid != UNKNOWN.oid:
-        raise sql_error("42804", f"collations are not supported by type {type_}")
+        raise sql_error(SqlState.DATATYPE_MISMATCH, f"collations are not supported by type {type_}")
     usual = Collation("C") if NAME.oid in (type_.oid, type_.element) else DEFAULT
     return CatalogNames(context).name_of("regcollation", (type_.collation or usual).oid)
 
@@ -64,14 +65,14 @@ def _collation_for(types: Types, context: CatalogContext, _value: object) -> str
 def _actual_version(context: CatalogContext, oid: int) -> str | None:
     row = rows_by(context, "pg_collation").get(oid)
     if row is None:
-        raise sql_error("42704", f"collation with OID {oid} does not exist")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"collation with OID {oid} does not exist")
     return icu.collator(row["colliculocale"]).version if row["colliculocale"] else None
 
 
 def _database_version(context: CatalogContext, oid: int) -> str | None:
     found = context.catalog.by_id(oid)
     if not isinstance(found, DatabaseDesc):
-        raise sql_error("42704", f"database with OID {oid} does not exist")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"database with OID {oid} does not exist")
     return icu.collator(found.collation.locale).version if found.collation else None
 
 

@@ -82,6 +82,7 @@ from txndb.sql.types.encodings import ENCODINGS, find_encoding
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sqlstate import SqlState
 
 _EPOCH_2000_US: Final = 946_684_800_000_000
 
@@ -208,7 +209,9 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
     table = by_oid(context, oid)
     column = table.column(column_name) if isinstance(table, TableDesc) else None
     if column is None or column.hidden:
-        raise sql_error("42703", f'column "{column_name}" of relation "{table_name}" does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN, f'column "{column_name}" of relation "{table_name}" does not exist'
+        )
     sequence = context.catalog.by_id(column.sequence_id)
     if not isinstance(sequence, SequenceDesc):
         return None
@@ -282,7 +285,7 @@ _DEFAULT_PRIVILEGES: Final = {
 
 def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
     if kind not in _DEFAULT_PRIVILEGES:
-        raise sql_error("22023", f"unrecognized object type abbreviation: {kind}")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"unrecognized object type abbreviation: {kind}")
     return [
         item_text(AclItem(who, owner, privileges), partial(_role_name, context))
         for who, privileges in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)
@@ -340,7 +343,7 @@ def _setting(context: CatalogContext, name: str, missing_ok: bool = False) -> st
             raise
     if missing_ok:
         return None
-    raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+    raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
 
 
 def _set_config(
@@ -348,7 +351,7 @@ def _set_config(
 ) -> str | None:
     parameters = context.info.parameters
     if name is None or parameters is None:
-        raise sql_error("22004", "SET requires parameter name")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "SET requires parameter name")
     return parameters.set_config(name, value, bool(local))
 
 
@@ -365,7 +368,7 @@ def size_of_text(text: str) -> int:
     found = re.fullmatch(r"([+-]?(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)\s*+([a-z]*)", text.strip().lower())
     unit = next((size for name, size in _SIZES if found and name.lower() == (found[2] or "bytes")), 0)
     if found is None or not unit:
-        raise sql_error("22023", f'invalid size: "{text}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid size: "{text}"')
     size = decimals.multiply(decimals.parse_numeric(found[1]), Decimal(unit))
     return decimals.to_int(size, -(2**63), 2**63 - 1, "bigint")
 

@@ -12,6 +12,7 @@ from txndb.sql.system.builtin import Builtins, Function, type_names
 from txndb.sql.system.functions import relation_name
 from txndb.sql.system.lookup import is_visible, namespace_name, rows_by
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sqlstate import SqlState
 
 
 class BuiltinNames:
@@ -35,7 +36,7 @@ class BuiltinNames:
         if not functions:
             raise _missing(name)
         if len(functions) > 1:
-            raise sql_error("42725", f'more than one function named "{name}"')
+            raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f'more than one function named "{name}"')
         return functions[0].oid
 
     def _named(self, context: CatalogContext, name: str) -> list[Function]:
@@ -70,7 +71,8 @@ def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:
     name, types = split_signature(text) if typed else (text, [])
     if typed and len(types) != 2:
         raise sql_error(
-            "42P02" if len(types) < 2 else "54023", "an operator has two argument types, or NONE and one"
+            SqlState.UNDEFINED_PARAMETER if len(types) < 2 else SqlState.TOO_MANY_ARGUMENTS,
+            "an operator has two argument types, or NONE and one",
         )
     args = [
         0 if one.strip().lower() == "none" else CatalogNames(context).oid_of("regtype", one) for one in types
@@ -84,9 +86,9 @@ def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:
         and schema in ([], [namespace_name(context, row["oprnamespace"])])
     ]
     if not found:
-        raise sql_error("42883", f"operator does not exist: {text}")
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, f"operator does not exist: {text}")
     if len(found) > 1:
-        raise sql_error("42725", f"more than one operator named {text}")
+        raise sql_error(SqlState.AMBIGUOUS_FUNCTION, f"more than one operator named {text}")
     return int(found[0])
 
 
@@ -105,4 +107,4 @@ def _operator_name(context: CatalogContext, oid: int, *, typed: bool) -> str | N
 
 
 def _missing(name: str) -> SqlError:
-    return sql_error("42883", f'function "{name}" does not exist')
+    return sql_error(SqlState.UNDEFINED_FUNCTION, f'function "{name}" does not exist')

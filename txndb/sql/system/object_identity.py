@@ -19,6 +19,7 @@ from txndb.sql.system.relations import Row, catalog_oid, read_relations
 from txndb.sql.types.core import DEFINITIONS, INT4, OID, TEXT, TEXT_ARRAY, SqlType, row_type
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sqlstate import SqlState
 
 
 class Identity(NamedTuple):
@@ -53,7 +54,7 @@ def _shown(context: CatalogContext, kind: str, oid: int) -> str:
 def _qualified_type(context: CatalogContext, oid: int) -> str:
     """Return a type's name with its schema, unless it is a key word of SQL."""
     if (row := rows_by(context, "pg_type").get(oid)) is None:
-        raise sql_error("42704", f"type with OID {oid} does not exist")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
     if row["typelem"] and not row["typarray"]:
         return _qualified_type(context, row["typelem"]) + "[]"
     name, known = row["typname"], DEFINITIONS.get(oid)
@@ -235,9 +236,9 @@ def _identify(context: CatalogContext, class_oid: int, oid: int, number: int) ->
     """Return the identity of the object at an address or, if there is none, the type that it would have."""
     relation = next((one.name for one in read_relations() if one.oid == class_oid), None)
     if relation is None:
-        raise sql_error("XX000", f"unrecognized object class: {class_oid}")
+        raise sql_error(SqlState.INTERNAL_ERROR, f"unrecognized object class: {class_oid}")
     if relation not in _CATALOGS:
-        raise sql_error("0A000", f"objects of {relation} are not supported")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"objects of {relation} are not supported")
     identify, types = _CATALOGS[relation]
     row = _rows(context, relation).get(oid)
     if row is not None and number and relation == "pg_class":
@@ -267,16 +268,21 @@ def _address(
 ) -> tuple[int, int, int]:
     """pg_get_object_address."""
     if not names or not all(isinstance(one, str) for one in (*names, *arguments)):
-        raise sql_error("22023", "name or argument lists must be lists of texts, with at least one name")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            "name or argument lists must be lists of texts, with at least one name",
+        )
     if kind == "table column" and len(names) > 1:
         class_oid, oid, _ = _address(context, "table", names[:-1], [])
         row = rows_by(context, "pg_attribute", "attrelid", "attname").get((oid, names[-1]))
         if row is None:
-            raise sql_error("42703", f'column "{names[-1]}" of relation "{names[-2]}" does not exist')
+            raise sql_error(
+                SqlState.UNDEFINED_COLUMN, f'column "{names[-1]}" of relation "{names[-2]}" does not exist'
+            )
         return class_oid, oid, row["attnum"]
     relation = next((name for name, one in _CATALOGS.items() if kind in one.types), None)
     if relation is None:
-        raise sql_error("22023", f'unrecognized object type "{kind}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized object type "{kind}"')
 
     def types(texts: list[str]) -> list[str]:
         return [_qualified_type(context, CatalogNames(context).oid_of("regtype", one)) for one in texts]
@@ -287,8 +293,17 @@ def _address(
     for candidate in (names, *([*names[:at], schema, *names[at:]] for schema in full_path(context))):
         if (found := known.get((kind, *candidate, "", *arguments))) is not None:
             return catalog_oid(relation), found, 0
-    codes = {"pg_class": "42P01", "pg_proc": "42883", "pg_operator": "42883", "pg_namespace": "3F000"}
-    code = "3D000" if kind == "database" else codes.get(relation, "42704")
+    codes = {
+        "pg_class": SqlState.UNDEFINED_TABLE,
+        "pg_proc": SqlState.UNDEFINED_FUNCTION,
+        "pg_operator": SqlState.UNDEFINED_FUNCTION,
+        "pg_namespace": SqlState.INVALID_SCHEMA_NAME,
+    }
+    code = (
+        SqlState.INVALID_CATALOG_NAME
+        if kind == "database"
+        else codes.get(relation, SqlState.UNDEFINED_OBJECT)
+    )
     raise sql_error(code, f'{kind} "{".".join(names)}" does not exist')
 
 

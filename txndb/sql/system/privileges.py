@@ -20,6 +20,7 @@ from txndb.sql.functions.acl import split_item
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
+from txndb.sqlstate import SqlState
 
 _ASKED: Final = (
     ALL
@@ -34,14 +35,14 @@ def _role_id(context: CatalogContext, role: Any) -> int:
         return role
     found = context.catalog.role(role)
     if found is None and role != "public":
-        raise sql_error("42704", f'role "{role}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'role "{role}" does not exist')
     return PUBLIC if found is None else found.id
 
 
 def _acl_checker(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
     """Return the checker for the role argument that precedes the last `count` arguments, if there is one."""
     if not all(isinstance(arg, int | str) for arg in args):
-        raise sql_error("42883", "roles and objects are given by name or by oid")
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, "roles and objects are given by name or by oid")
     may = context.info.acl_checker(context.catalog)
     return may.of(_role_id(context, args[0])) if len(args) > count else may
 
@@ -52,7 +53,7 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
     for given in map(str.strip, text.split(",")):
         word = re.sub(" WITH (GRANT|ADMIN) OPTION$", "", given.upper())
         if not known(word):
-            raise sql_error("22023", f'unrecognized privilege type: "{given}"')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized privilege type: "{given}"')
         found.append((word, word != given.upper()))
     return found
 
@@ -65,7 +66,7 @@ def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
     oid = given
     if isinstance(given, str) and kind == "database":
         if (database := catalog.database(given)) is None:
-            raise sql_error("3D000", f'database "{given}" does not exist')
+            raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{given}" does not exist')
         return database
     of_names = {"schema": "regnamespace", "function": "regprocedure", "type": "regtype"}.get(kind, "regclass")
     if isinstance(given, str):
@@ -90,7 +91,9 @@ def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
         return []
     chosen = [one for one in found.columns if not one.hidden and column in (None, one.name, one.position + 1)]
     if not chosen and isinstance(column, str):
-        raise sql_error("42703", f'column "{column}" of relation "{found.name}" does not exist')
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN, f'column "{column}" of relation "{found.name}" does not exist'
+        )
     return [item for one in chosen for item in one.acl] if chosen or column is None else None
 
 
@@ -104,7 +107,7 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | Non
     if found is None:
         return None
     if kind == "sequence" and not isinstance(found, SequenceDesc):
-        raise sql_error("42809", f'"{getattr(found, "name", args[-2])}" is not a sequence')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{getattr(found, "name", args[-2])}" is not a sequence')
     items = _column_lists(found, args[-2] if kind == "column" else None) if of_columns else []
     if items is None:
         return None
@@ -149,7 +152,7 @@ def _has_parameter_privilege(context: CatalogContext, *args: Any) -> bool:
 
 def _make_item(context: CatalogContext, grantee: int, grantor: int, privilege: str, grantable: bool) -> str:
     if privilege.upper() not in LETTERS:
-        raise sql_error("22023", f'unrecognized privilege type: "{privilege}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized privilege type: "{privilege}"')
     letter = LETTERS[privilege.upper()]
     item = AclItem(grantee, grantor, letter, letter * grantable)
     return item_text(item, lambda oid: getattr(by_oid(context, oid), "name", str(oid)))

@@ -28,6 +28,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.functions import relations_by_oid
 from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
+from txndb.sqlstate import SqlState
 
 _FORKS: Final = ("main", "fsm", "vm", "init")
 _TABLESPACES: Final = {1663: "pg_default", 1664: "pg_global"}
@@ -67,7 +68,9 @@ def _size(part: str, context: CatalogContext, oid: int, fork: str = "main") -> i
         return None
     if fork not in _FORKS:
         raise sql_error(
-            "22023", "invalid fork name", hint='Valid fork names are "main", "fsm", "vm", and "init".'
+            SqlState.INVALID_PARAMETER_VALUE,
+            "invalid fork name",
+            hint='Valid fork names are "main", "fsm", "vm", and "init".',
         )
     found, schema = by_oid(context, oid), catalog.schema(named[0], here)
     if fork != "main":
@@ -98,7 +101,7 @@ def _database_size(context: CatalogContext, name: str | int) -> int | None:
     database = catalog.database(name) if isinstance(name, str) else catalog.by_id(name)
     if not isinstance(database, DatabaseDesc):
         if isinstance(name, str):
-            raise sql_error("3D000", f'database "{name}" does not exist')
+            raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{name}" does not exist')
         return None
     if not may.acts_for(READ_ALL_STATS_ID):
         may.must_have(database, CONNECT)
@@ -112,10 +115,10 @@ def _tablespace_size(context: CatalogContext, name: str | int) -> int | None:
         return sum(_objects_bytes(context, [one, *catalog.contents(one.id)]) for one in catalog.databases())
     if found == "pg_global":
         if not context.info.acl_checker(catalog).acts_for(READ_ALL_STATS_ID):
-            raise sql_error("42501", "permission denied for tablespace pg_global")
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for tablespace pg_global")
         return _objects_bytes(context, catalog.roles())
     if found is not None:
-        raise sql_error("42704", f'tablespace "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'tablespace "{name}" does not exist')
     return None
 
 

@@ -18,18 +18,19 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to_timestamptz, negate
 from txndb.sql.types.numeric.decimals import division_by_zero
 from txndb.sql.types.representations import to_single
+from txndb.sqlstate import SqlState
 
 
 def int2_overflow() -> NoReturn:
-    raise sql_error("22003", "smallint out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "smallint out of range")
 
 
 def int4_overflow() -> NoReturn:
-    raise sql_error("22003", "integer out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "integer out of range")
 
 
 def int8_overflow() -> NoReturn:
-    raise sql_error("22003", "bigint out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "bigint out of range")
 
 
 def int_divider(check: Callable[[int], int]) -> Callable[[int, int], int]:
@@ -75,7 +76,7 @@ def shifter(bits: int, left: bool) -> Callable[[int, int], int]:
 
 def _float_checked(result: float, a: float, b: float) -> float:
     if math.isinf(result) and not (math.isinf(a) or math.isinf(b)):
-        raise sql_error("22003", "value out of range: overflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow")
     return result
 
 
@@ -90,7 +91,7 @@ def float_sub(a: float, b: float) -> float:
 def float_mul(a: float, b: float) -> float:
     result = a * b
     if result == 0 and a != 0 and b != 0:
-        raise sql_error("22003", "value out of range: underflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return _float_checked(result, a, b)
 
 
@@ -101,7 +102,7 @@ def float_div(a: float, b: float) -> float:
         division_by_zero()
     result = a / b
     if result == 0 and a != 0 and not math.isinf(b):
-        raise sql_error("22003", "value out of range: underflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return _float_checked(result, a, a)
 
 
@@ -117,15 +118,20 @@ def float_power(a: float, b: float) -> float:
     if b != b:
         return 1.0 if a == 1 else b
     if a == 0 and b < 0:
-        raise sql_error("2201F", "zero raised to a negative power is undefined")
+        raise sql_error(
+            SqlState.INVALID_ARGUMENT_FOR_POWER_FUNCTION, "zero raised to a negative power is undefined"
+        )
     if a < 0 and not math.isinf(b) and b != math.floor(b):
-        raise sql_error("2201F", "a negative number raised to a non-integer power yields a complex result")
+        raise sql_error(
+            SqlState.INVALID_ARGUMENT_FOR_POWER_FUNCTION,
+            "a negative number raised to a non-integer power yields a complex result",
+        )
     try:
         result = math.pow(a, b)
     except OverflowError:
-        raise sql_error("22003", "value out of range: overflow") from None
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
     if result == 0 and a != 0 and not math.isinf(a) and not math.isinf(b):
-        raise sql_error("22003", "value out of range: underflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return result
 
 
@@ -170,7 +176,7 @@ def date_sub(days: int, count: int) -> int:
 
 def date_diff(a: int, b: int) -> int:
     if calendar.is_infinite_date(a) or calendar.is_infinite_date(b):
-        raise sql_error("22008", "cannot subtract infinite dates")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "cannot subtract infinite dates")
     return a - b
 
 

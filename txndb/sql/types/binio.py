@@ -30,6 +30,7 @@ from txndb.sql.types.nested.records import Record, class_of, field_types
 from txndb.sql.types.ordering import lower_bounds
 from txndb.sql.types.representations import Decoder, Encoder, bad_binary, decode_text, struct_decoder
 from txndb.sql.types.textio import text_decoder, text_encoder
+from txndb.sqlstate import SqlState
 
 _INT4: Final = struct.Struct("!i")
 _UINT4: Final = struct.Struct("!I")
@@ -61,7 +62,10 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
     if element is not None:
         encode_element = binary_encoder(element, ctx)
         return lambda value: _encode_array(value, element.oid, encode_element)
-    raise sql_error("42883", f"no binary output function available for type {format_type(sql_type.oid)}")
+    raise sql_error(
+        SqlState.UNDEFINED_FUNCTION,
+        f"no binary output function available for type {format_type(sql_type.oid)}",
+    )
 
 
 def binary_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Decoder:
@@ -93,7 +97,10 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     element = element_of(sql_type)
     if element is not None:
         return lambda data: _decode_array(data, element, ctx)
-    raise sql_error("42883", f"no binary input function available for type {format_type(sql_type.oid)}")
+    raise sql_error(
+        SqlState.UNDEFINED_FUNCTION,
+        f"no binary input function available for type {format_type(sql_type.oid)}",
+    )
 
 
 _EMPTY, _LOWER_INCLUDED, _UPPER_INCLUDED, _LOWER_INFINITE, _UPPER_INFINITE = 1, 2, 4, 8, 16
@@ -139,7 +146,7 @@ def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
             continue
         size = int.from_bytes(data[at : at + 4], "big")
         if at + 4 + size > len(data):
-            raise sql_error("08P01", "insufficient data left in message")
+            raise sql_error(SqlState.PROTOCOL_VIOLATION, "insufficient data left in message")
         bounds.append(decode(data[at + 4 : at + 4 + size]))
         at += 4 + size
     lower, upper = bounds
@@ -150,18 +157,20 @@ def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
     assert ctx.names is not None  # see `reads_names`
     made = class_of(ctx.names.fields(oid))
     if data[:4] != _INT4.pack(len(made.types)):
-        raise sql_error("42804", f"wrong number of columns, expected {len(made.types)}")
+        raise sql_error(SqlState.DATATYPE_MISMATCH, f"wrong number of columns, expected {len(made.types)}")
     values, at = [], 4
     for type_ in made.types:
         given, size = struct.unpack(">Ii", bytes(data[at : at + 8]).ljust(8))
         start, at = at + 8, at + 8 + max(size, 0)
         if size < -1 or at > len(data):
-            raise sql_error("22P03", "insufficient data left in message")
+            raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "insufficient data left in message")
         if given != type_.oid and max(given, type_.oid) < USER_TYPES:
-            raise sql_error("42804", f"binary data has type {given} instead of expected {type_.oid}")
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH, f"binary data has type {given} instead of expected {type_.oid}"
+            )
         values.append(None if size < 0 else binary_decoder(type_, ctx)(data[start:at]))
     if at != len(data):
-        raise sql_error("22P03", "incorrect binary data format")
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "incorrect binary data format")
     return made(values)
 
 
@@ -204,16 +213,19 @@ def _decode_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]
     try:
         return _read_array(data, expected, ctx)
     except struct.error:
-        raise sql_error("08P01", "insufficient data left in message") from None
+        raise sql_error(SqlState.PROTOCOL_VIOLATION, "insufficient data left in message") from None
 
 
 def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
     count, _, element_oid = _ARRAY_HEADER.unpack_from(data)
     if not 0 <= count <= _DIMENSIONS_MAX:
-        raise sql_error("22P03", f"invalid number of dimensions: {count}")
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, f"invalid number of dimensions: {count}")
     element = find_type(element_oid)
     if element is None or (element_oid != expected.oid and element.kind != expected.kind):
-        raise sql_error("42804", "binary data has array element type that does not match the expected one")
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH,
+            "binary data has array element type that does not match the expected one",
+        )
     at, total, lengths, lower = _ARRAY_HEADER.size, 1, [], []
     for _ in range(count):
         length, low = _ARRAY_DIMENSION.unpack_from(data, at)
@@ -221,7 +233,7 @@ def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
         total *= length
         # Each element takes at least four bytes, so a length can be checked before anything is allocated.
         if length < 0 or total > min(_ARRAY_ELEMENTS_MAX, len(data) // 4):
-            raise sql_error("22P03", "invalid array flags")
+            raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "invalid array flags")
         lengths.append(length)
         lower.append(low)
     if not lengths or not total:
@@ -231,7 +243,7 @@ def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
         (size,) = _INT4.unpack_from(data, at)
         at += 4
         if size < -1 or at + max(size, 0) > len(data):
-            raise sql_error("08P01", "insufficient data left in message")
+            raise sql_error(SqlState.PROTOCOL_VIOLATION, "insufficient data left in message")
         items.append(None if size == -1 else decode(data[at : at + size]))
         at += max(size, 0)
     for length in reversed(lengths[1:]):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 BITS_MAX: Final = 83_886_080
 _LENGTH: Final = struct.Struct("!i")
@@ -18,13 +19,15 @@ def parse(text: str) -> str:
         bits = []
         for digit in text[1:]:
             if digit not in "0123456789abcdefABCDEF":
-                raise sql_error("22P02", f'"{digit}" is not a valid hexadecimal digit')
+                raise sql_error(
+                    SqlState.INVALID_TEXT_REPRESENTATION, f'"{digit}" is not a valid hexadecimal digit'
+                )
             bits.append(f"{int(digit, 16):04b}")
         return "".join(bits)
     found = text[1:] if text[:1] in ("b", "B") else text
     for digit in found:
         if digit not in "01":
-            raise sql_error("22P02", f'"{digit}" is not a valid binary digit')
+            raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'"{digit}" is not a valid binary digit')
     return found
 
 
@@ -40,7 +43,7 @@ def decode(data: bytes) -> str:
     """The inverse of `encode`."""
     count = _LENGTH.unpack(data[:4])[0] if len(data) >= 4 else -1
     if count < 0 or len(data) != 4 + (count + 7) // 8:
-        raise sql_error("22P03", "invalid length in external bit string")
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "invalid length in external bit string")
     return f"{int.from_bytes(data[4:], 'big'):0{8 * (len(data) - 4)}b}"[:count] if count else ""
 
 
@@ -51,7 +54,10 @@ def fit_bit(length: int, explicit: bool) -> Callable[[str], str]:
         if explicit:
             return value[:length].ljust(length, "0")
         if len(value) != length:
-            raise sql_error("22026", f"bit string length {len(value)} does not match type bit({length})")
+            raise sql_error(
+                SqlState.STRING_DATA_LENGTH_MISMATCH,
+                f"bit string length {len(value)} does not match type bit({length})",
+            )
         return value
 
     return fit
@@ -62,7 +68,9 @@ def fit_varbit(length: int, explicit: bool) -> Callable[[str], str]:
 
     def fit(value: str) -> str:
         if len(value) > length and not explicit:
-            raise sql_error("22001", f"bit string too long for type bit varying({length})")
+            raise sql_error(
+                SqlState.STRING_DATA_RIGHT_TRUNCATION, f"bit string too long for type bit varying({length})"
+            )
         return value[:length]
 
     return fit
@@ -78,7 +86,7 @@ def to_integer(width: int, name: str) -> Callable[[str], int]:
 
     def convert(value: str) -> int:
         if len(value) > width:
-            raise sql_error("22003", f"{name} out of range")
+            raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f"{name} out of range")
         number = int(value or "0", 2)
         return number - (1 << width) if len(value) == width and number >> (width - 1) else number
 
@@ -88,7 +96,9 @@ def to_integer(width: int, name: str) -> Callable[[str], int]:
 def _combined(combine: Callable[[int, int], int], word: str) -> Callable[[str, str], str]:
     def apply(a: str, b: str) -> str:
         if len(a) != len(b):
-            raise sql_error("22026", f"cannot {word} bit strings of different sizes")
+            raise sql_error(
+                SqlState.STRING_DATA_LENGTH_MISMATCH, f"cannot {word} bit strings of different sizes"
+            )
         return f"{combine(int(a, 2), int(b, 2)):0{len(a)}b}" if a else a
 
     return apply
@@ -117,7 +127,9 @@ def shifted_right(value: str, count: int) -> str:
 
 def _at(value: str, index: int) -> int:
     if not 0 <= index < len(value):
-        raise sql_error("2202E", f"bit index {index} out of valid range (0..{len(value) - 1})")
+        raise sql_error(
+            SqlState.ARRAY_SUBSCRIPT_ERROR, f"bit index {index} out of valid range (0..{len(value) - 1})"
+        )
     return index
 
 
@@ -128,19 +140,19 @@ def get_bit(value: str, index: int) -> int:
 def set_bit(value: str, index: int, bit: int) -> str:
     at = _at(value, index)
     if bit not in (0, 1):
-        raise sql_error("22023", "new bit must be 0 or 1")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "new bit must be 0 or 1")
     return f"{value[:at]}{bit}{value[at + 1 :]}"
 
 
 def overlay(value: str, new: str, start: int, length: int | None = None) -> str:
     if start <= 0:
-        raise sql_error("22011", "negative substring length not allowed")
+        raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     end = start + (len(new) if length is None else length) - 1
     return value[: start - 1] + new + value[max(end, 0) :]
 
 
 def substring(value: str, start: int, count: int | None = None) -> str:
     if count is not None and count < 0:
-        raise sql_error("22011", "negative substring length not allowed")
+        raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     end = None if count is None else max(start + count - 1, 0)
     return value[max(start - 1, 0) : end]

@@ -29,6 +29,7 @@ from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.representations import parse_name, strip_blanks, to_single
 from txndb.sql.types.textio import text_formatter, text_parser
+from txndb.sqlstate import SqlState
 
 Context = Literal["implicit", "assignment", "explicit"]
 Convert = Callable[..., Any]
@@ -48,21 +49,21 @@ def int2_of(value: int) -> int:
     """A number as SMALLINT, or 22003."""
     if -32768 <= value <= 32767:
         return value
-    raise sql_error("22003", "smallint out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "smallint out of range")
 
 
 def int4_of(value: int) -> int:
     """A number as INT, or 22003."""
     if -2147483648 <= value <= 2147483647:
         return value
-    raise sql_error("22003", "integer out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "integer out of range")
 
 
 def int8_of(value: int) -> int:
     """A number as BIGINT, or 22003."""
     if -9223372036854775808 <= value <= 9223372036854775807:
         return value
-    raise sql_error("22003", "bigint out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "bigint out of range")
 
 
 def oid_of_int4(value: int) -> int:
@@ -74,7 +75,7 @@ def oid_of_int8(value: int) -> int:
     """A BIGINT as OID, or 22003."""
     if 0 <= value <= 0xFFFFFFFF:
         return value
-    raise sql_error("22003", "OID out of range")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "OID out of range")
 
 
 def int4_of_oid(value: int) -> int:
@@ -85,7 +86,7 @@ def int4_of_oid(value: int) -> int:
 def _float_to_int(check: Callable[[int], int], name: str) -> Convert:
     def convert(value: float) -> int:
         if value != value or value in (float("inf"), float("-inf")):
-            raise sql_error("22003", f"{name} out of range")
+            raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f"{name} out of range")
         return check(round(value))
 
     return convert
@@ -139,7 +140,7 @@ def char_to_int4(value: str) -> int:
 def int4_to_char(value: int) -> str:
     """An internal "char" of a code."""
     if not -128 <= value <= 127:
-        raise sql_error("22003", '"char" out of range')
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, '"char" out of range')
     return chr(value) if value > 0 else ""
 
 
@@ -384,7 +385,9 @@ def _each(value: list[Any], convert: Convert) -> list[Any]:
 
 def cannot_cast(source: SqlType, target: SqlType) -> Exception:
     """The error of an impossible explicit cast."""
-    return sql_error("42846", f"cannot cast type {format_type(source.oid)} to {format_type(target.oid)}")
+    return sql_error(
+        SqlState.CANNOT_COERCE, f"cannot cast type {format_type(source.oid)} to {format_type(target.oid)}"
+    )
 
 
 @lru_cache(maxsize=8192)

@@ -16,6 +16,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.types import icu
+from txndb.sqlstate import SqlState
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
 """The oids of the collations that need no library. The default orders otherwise in a database with a locale."""
@@ -97,6 +98,6 @@ def derived(collations: Iterable[Collation | None]) -> Collation | None:
     )
     if INDETERMINATE in strongest or len({one.ordering for one in strongest}) > 1:
         if strongest[0].explicit:
-            raise sql_error("42P21", "collation mismatch between explicit collations")
+            raise sql_error(SqlState.COLLATION_MISMATCH, "collation mismatch between explicit collations")
         return INDETERMINATE
     return strongest[0] if strongest else None

@@ -24,6 +24,7 @@ from txndb.sql.types import embeddings, hstore, typmods
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.representations import Representation
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 P = ParamSpec("P")
@@ -363,7 +364,7 @@ def type_by_oid(oid: int) -> SqlType:
     """The type with this OID; 42704 when there is none."""
     found = find_type(oid)
     if found is None:
-        raise sql_error("42704", f"type with OID {oid} does not exist")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
     return found
 
 
@@ -378,7 +379,9 @@ def array_of(element: SqlType) -> SqlType:
         return element.base
     found = find_type(element.array)
     if found is None:
-        raise sql_error("42704", f"could not find array type for data type {format_type(element.oid)}")
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT, f"could not find array type for data type {format_type(element.oid)}"
+        )
     return found.with_collation(element.collation)
 
 
@@ -415,11 +418,11 @@ def _lookup_scalar(name: str, modifiers: Sequence[int], quoted: bool) -> SqlType
         return _float_of(modifiers)
     found = _BY_NAME.get(name)
     if found is None:
-        raise sql_error("42704", f'type "{name}" does not exist')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{name}" does not exist')
     if not modifiers:
         return found
     if (modifier := _modifier_of(found.oid)) is None:
-        raise sql_error("42601", f'type modifier is not allowed for type "{found.name}"')
+        raise sql_error(SqlState.SYNTAX_ERROR, f'type modifier is not allowed for type "{found.name}"')
     return found.with_typmod(modifier.encode(modifiers))
 
 
@@ -445,9 +448,11 @@ def _float_of(modifiers: Sequence[int]) -> SqlType:
     if not modifiers:
         return FLOAT8
     if modifiers[0] < 1:
-        raise sql_error("22023", "precision for type float must be at least 1 bit")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "precision for type float must be at least 1 bit")
     if modifiers[0] > 53:
-        raise sql_error("22023", "precision for type float must be less than 54 bits")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "precision for type float must be less than 54 bits"
+        )
     return FLOAT4 if modifiers[0] <= 24 else FLOAT8
 
 

@@ -19,6 +19,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.representations import Representation, bad_binary, format_float4, invalid_syntax
 from txndb.sql.types.typmods import Modifier
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 DIMENSIONS_MAX: Final = 16_000
 DISTANCES: Final = {"<->": "l2", "<#>": "ip", "<=>": "cosine", "<+>": "l1"}
@@ -55,16 +56,21 @@ def make(elements: Sequence[float] | Array, name: str = "vector") -> bytes:
     """Return some numbers as a value of the type `name`, or raise if there is none."""
     np = numpy()
     if not len(elements):
-        raise sql_error("22000", f"{name} must have at least 1 dimension")
+        raise sql_error(SqlState.DATA_EXCEPTION, f"{name} must have at least 1 dimension")
     if len(elements) > DIMENSIONS_MAX:
-        raise sql_error("54000", f"{name} cannot have more than {DIMENSIONS_MAX} dimensions")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"{name} cannot have more than {DIMENSIONS_MAX} dimensions"
+        )
     made = _rounded(name, elements)
     if np.isnan(made).any():
-        raise sql_error("22000", f"NaN not allowed in {name}")
+        raise sql_error(SqlState.DATA_EXCEPTION, f"NaN not allowed in {name}")
     if np.isinf(made).any():
         if name == "halfvec" and np.isfinite(elements).all():
-            raise sql_error("22003", f'"{max(elements, key=abs):g}" is out of range for type {name}')
-        raise sql_error("22000", f"infinite value not allowed in {name}")
+            raise sql_error(
+                SqlState.NUMERIC_VALUE_OUT_OF_RANGE,
+                f'"{max(elements, key=abs):g}" is out of range for type {name}',
+            )
+        raise sql_error(SqlState.DATA_EXCEPTION, f"infinite value not allowed in {name}")
     return bytes(made.astype("<f4", copy=False).tobytes())
 
 
@@ -117,18 +123,20 @@ def _order_key(value: bytes) -> bytes:
 
 def _typmod(name: str, modifiers: Sequence[int]) -> int:
     if len(modifiers) != 1:
-        raise sql_error("22023", "invalid type modifier")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid type modifier")
     if modifiers[0] < 1:
-        raise sql_error("22023", f"dimensions for type {name} must be at least 1")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"dimensions for type {name} must be at least 1")
     if modifiers[0] > DIMENSIONS_MAX:
-        raise sql_error("22023", f"dimensions for type {name} cannot exceed {DIMENSIONS_MAX}")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"dimensions for type {name} cannot exceed {DIMENSIONS_MAX}"
+        )
     return modifiers[0]
 
 
 def _fit(typmod: int, explicit: bool) -> Callable[[bytes], bytes]:
     def fit(value: bytes) -> bytes:
         if dimensions(value) != typmod:
-            raise sql_error("22000", f"expected {typmod} dimensions, not {dimensions(value)}")
+            raise sql_error(SqlState.DATA_EXCEPTION, f"expected {typmod} dimensions, not {dimensions(value)}")
         return value
 
     return fit
@@ -145,9 +153,9 @@ def modifier_of(name: str) -> Modifier:
 
 def of_array(name: str, elements: list[Any]) -> bytes:
     if elements and isinstance(elements[0], list):
-        raise sql_error("22000", "array must be 1-D")
+        raise sql_error(SqlState.DATA_EXCEPTION, "array must be 1-D")
     if None in elements:
-        raise sql_error("22004", "array must not contain nulls")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "array must not contain nulls")
     return make(list(map(float, elements)), name)
 
 
@@ -161,7 +169,7 @@ def to_array(value: bytes) -> list[float]:
 
 def check_dimensions(one: int, other: int) -> None:
     if one != other:
-        raise sql_error("22000", f"different vector dimensions {one} and {other}")
+        raise sql_error(SqlState.DATA_EXCEPTION, f"different vector dimensions {one} and {other}")
 
 
 def elementwise(name: str, operation: str, a: bytes, b: bytes) -> bytes:
@@ -171,9 +179,9 @@ def elementwise(name: str, operation: str, a: bytes, b: bytes) -> bytes:
     with np.errstate(all="ignore"):
         made = _rounded(name, getattr(np, operation)(left, right))
     if np.isinf(made).any():
-        raise sql_error("22003", "value out of range: overflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow")
     if operation == "multiply" and ((made == 0) & (left != 0) & (right != 0)).any():
-        raise sql_error("22003", "value out of range: underflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return make(made, name)
 
 

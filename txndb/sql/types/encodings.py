@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import SqlError, sql_error
+from txndb.sqlstate import SqlState
 
 _BYTES_SHOWN_MAX: Final = 8
 
@@ -78,7 +79,10 @@ def find_encoding(name: str) -> Encoding | None:
 def invalid_bytes(encoding: str, data: bytes) -> SqlError:
     """22021 for data that starts with a wrong sequence."""
     length = min(utf8_length(data[0]) if encoding == UTF8.name else 1, _BYTES_SHOWN_MAX)
-    return sql_error("22021", f'invalid byte sequence for encoding "{encoding}": {_shown(data[:length])}')
+    return sql_error(
+        SqlState.CHARACTER_NOT_IN_REPERTOIRE,
+        f'invalid byte sequence for encoding "{encoding}": {_shown(data[:length])}',
+    )
 
 
 def utf8_length(first: int) -> int:
@@ -92,7 +96,7 @@ def _shown(data: bytes) -> str:
 
 def _no_equivalent(data: bytes, source: str, target: str) -> SqlError:
     return sql_error(
-        "22P05",
+        SqlState.UNTRANSLATABLE_CHARACTER,
         f'character with byte sequence {_shown(data)} in encoding "{source}" '
         f'has no equivalent in encoding "{target}"',
     )

@@ -12,6 +12,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.representations import Representation, bad_binary, decode_text, parse_text_value
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 Pairs = dict[str, str | None]
 _QUOTED: Final = r'"((?>[^"\\]++|\\.)*+)"'
@@ -33,7 +34,7 @@ def make(pairs: Iterable[tuple[str | None, str | None]]) -> str:
     found: Pairs = {}
     for key, value in pairs:
         if key is None:
-            raise sql_error("22004", "null value not allowed for hstore key")
+            raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for hstore key")
         found.setdefault(key, value)
     keys = sorted(found, key=lambda key: (len(key.encode()), key))
     return msgspec.json.encode({key: found[key] for key in keys}).decode()
@@ -43,10 +44,10 @@ def of_array(items: list[Any]) -> str:
     """Convert an array in which keys and values alternate, or an array of pairs."""
     if items and isinstance(items[0], list):
         if len(items[0]) != 2 or isinstance(items[0][0], list):
-            raise sql_error("2202E", "array must have two columns")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have two columns")
         return make(items)
     if len(items) % 2:
-        raise sql_error("2202E", "array must have even number of elements")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have even number of elements")
     return make(zip(items[::2], items[1::2], strict=True))
 
 
@@ -59,7 +60,7 @@ def _parse(text: str, ctx: EvalContext) -> str:
     while at < end:
         found = _PAIR.match(text, at)
         if found is None:
-            raise sql_error("42601", f"syntax error in hstore, in the pair at position {at}")
+            raise sql_error(SqlState.SYNTAX_ERROR, f"syntax error in hstore, in the pair at position {at}")
         key, value = _unescape(found[1] or found[2] or ""), _unescape(found[3] or found[4] or "")
         pairs.append((key, None if found[4] and value.lower() == "null" else value))
         at = found.end()

@@ -11,6 +11,7 @@ from functools import cache, cached_property, lru_cache
 from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sqlstate import SqlState
 
 _SUFFIXES: Final = ("", *(f"_{major}" for major in range(54, 200)))
 """ICU appends its major version to the names of its functions, except on macOS."""
@@ -81,7 +82,9 @@ class Collator:
         status = _INT(0)
         self._handle = icu["ucol_open"](locale.encode(), ctypes.byref(status))
         if status.value > 0:
-            raise sql_error("22023", f'could not open collator for locale "{locale}"')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'could not open collator for locale "{locale}"'
+            )
         weakref.finalize(self, icu["ucol_close"], self._handle).atexit = False
         self._get_key = icu["ucol_getSortKey"]
         self.version = _read_version("ucol_getVersion", self._handle)

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 _SHORT_FORMS: Final = re.compile(
     r"x{1,2}([:-])(x{1,2}\1){4}x{1,2}|x{6}[:-]?x{6}|x{4}([.-])x{4}\3x{4}".replace("x", "[0-9a-fA-F]")
@@ -15,7 +16,9 @@ _LONG_FORMS: Final = re.compile(r"xx([:.-]?xx){5}(([:.-]?xx){2})?".replace("x", 
 
 def _parse(name: str, forms: re.Pattern[str], text: str) -> bytes:
     if not forms.fullmatch(text.strip()) or len(set(":.-") & set(text)) > 1:
-        raise sql_error("22P02", f'invalid input syntax for type {name}: "{text}"')
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type {name}: "{text}"'
+        )
     return bytes.fromhex("".join(part.zfill(2) for part in re.split("[:.-]", text.strip())))
 
 
@@ -33,7 +36,9 @@ def decode_long(data: bytes) -> bytes:
 
 def decode(data: bytes, sizes: tuple[int, ...] = (6,)) -> bytes:
     if len(data) not in sizes:
-        raise sql_error("22P03", "incorrect binary data format for a hardware address")
+        raise sql_error(
+            SqlState.INVALID_BINARY_REPRESENTATION, "incorrect binary data format for a hardware address"
+        )
     return bytes(data)
 
 
@@ -43,5 +48,7 @@ def widened(value: bytes) -> bytes:
 
 def narrowed(value: bytes) -> bytes:
     if value[3:5] != b"\xff\xfe":
-        raise sql_error("22003", "macaddr8 data out of range to convert to macaddr")
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "macaddr8 data out of range to convert to macaddr"
+        )
     return value[:3] + value[5:]

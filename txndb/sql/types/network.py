@@ -14,6 +14,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 _HEADER: Final = struct.Struct("!4B")
 _FAMILIES: Final = {4: 2, 6: 3}
@@ -25,7 +26,9 @@ IpAddress = IPv4Address | IPv6Address
 
 
 def _bad(text: str, type_name: str) -> NoReturn:
-    raise sql_error("22P02", f'invalid input syntax for type {type_name}: "{text}"')
+    raise sql_error(
+        SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type {type_name}: "{text}"'
+    )
 
 
 @lru_cache(maxsize=4096)
@@ -92,7 +95,7 @@ def parse_cidr(text: str) -> str:
         length = _classful(found.packed[0], written)
     if int(found) & ((1 << (found.max_prefixlen - length)) - 1):
         detail = "Value has bits set to right of mask."
-        raise sql_error("22P02", f'invalid cidr value: "{text}"', detail=detail)
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'invalid cidr value: "{text}"', detail=detail)
     return _text(found, length, cidr=True)
 
 
@@ -130,7 +133,9 @@ def decoder(*, cidr: bool) -> Callable[[bytes], str]:
         address = data[4:]
         family = {4: 2, 16: 3}.get(len(address))
         if family is None or data[0] != family or data[3] != len(address) or data[1] > 8 * len(address):
-            raise sql_error("22P03", f'invalid address in external "{name}" value')
+            raise sql_error(
+                SqlState.INVALID_BINARY_REPRESENTATION, f'invalid address in external "{name}" value'
+            )
         return _text(ip_address(address), data[1], cidr=cidr)
 
     return decode
@@ -208,7 +213,7 @@ def set_mask_length(value: str, mask: int) -> str:
     address, _ = parts(value)
     mask = address.max_prefixlen if mask == -1 else mask
     if not 0 <= mask <= address.max_prefixlen:
-        raise sql_error("22023", f"invalid mask length: {mask}")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid mask length: {mask}")
     return _text(address, mask)
 
 
@@ -219,7 +224,7 @@ def same_family(a: str, b: str) -> bool:
 def merge(a: str, b: str) -> str:
     """inet_merge: the least network that holds both."""
     if not same_family(a, b):
-        raise sql_error("22023", "cannot merge addresses from different families")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot merge addresses from different families")
     (one, one_mask), (other, other_mask) = parts(a), parts(b)
     mask = min(one_mask, other_mask, one.max_prefixlen - (int(one) ^ int(other)).bit_length())
     return _text(_masked(one, mask), mask, cidr=True)
@@ -245,7 +250,7 @@ def overlaps(a: str, b: str) -> bool:
 
 def _moved(address: IpAddress, number: int, mask: int) -> str:
     if not 0 <= number < 1 << address.max_prefixlen:
-        raise sql_error("22003", "result is out of range")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "result is out of range")
     return _text(type(address)(number), mask)
 
 
@@ -262,17 +267,17 @@ def minus(value: str, count: int) -> str:
 def difference(a: str, b: str) -> int:
     """inet - inet."""
     if not same_family(a, b):
-        raise sql_error("22023", "cannot subtract inet values of different sizes")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot subtract inet values of different sizes")
     found = int(parts(a)[0]) - int(parts(b)[0])
     if not -(2**63) <= found < 2**63:
-        raise sql_error("22003", "result is out of range")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "result is out of range")
     return found
 
 
 def _bitwise(combine: Callable[[int, int], int]) -> Callable[[str, str], str]:
     def apply(a: str, b: str) -> str:
         if not same_family(a, b):
-            raise sql_error("22023", "cannot combine inet values of different sizes")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot combine inet values of different sizes")
         (left, left_mask), (right, right_mask) = parts(a), parts(b)
         return _moved(left, combine(int(left), int(right)), max(left_mask, right_mask))
 

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import regex
 
 from txndb.errors import SqlError, sql_error
+from txndb.sqlstate import SqlState
 
 Match = regex.Match[str]
 MATCH_S_MAX: Final = 0.5
@@ -59,7 +60,7 @@ _COLLATING: Final = {"hyphen": "-", "period": ".", "space": " ", "tab": "\t", "n
 
 
 def _invalid(reason: str) -> SqlError:
-    return sql_error("2201B", f"invalid regular expression: {reason}")
+    return sql_error(SqlState.INVALID_REGULAR_EXPRESSION, f"invalid regular expression: {reason}")
 
 
 def _too_complex() -> SqlError:
@@ -86,9 +87,11 @@ class _Options:
             elif flag == "q":
                 self.literal = True
             elif flag == "b":
-                raise sql_error("0A000", "basic regular expressions are not supported")
+                raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "basic regular expressions are not supported")
             elif flag not in "ge":
-                raise sql_error("22023", f'invalid regular expression option: "{flag}"')
+                raise sql_error(
+                    SqlState.INVALID_PARAMETER_VALUE, f'invalid regular expression option: "{flag}"'
+                )
 
 
 class _Translator:
@@ -393,7 +396,7 @@ def _without_prefix(text: str, flags: str) -> tuple[str, str]:
 def too_slow() -> SqlError:
     """Return the error for a match that timed out."""
     hint = "Write it without repetitions in repetitions, or match shorter texts."
-    return sql_error("54001", "regular expression takes too long to match", hint=hint)
+    return sql_error(SqlState.STATEMENT_TOO_COMPLEX, "regular expression takes too long to match", hint=hint)
 
 
 def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Match | None:
@@ -439,14 +442,17 @@ def similar_to_regex(pattern: str, escape: str = "\\") -> str:
     quotes, before which as little as possible is matched."""
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
-        raise sql_error("22025", "invalid escape string", hint=hint)
+        raise sql_error(SqlState.INVALID_ESCAPE_SEQUENCE, "invalid escape string", hint=hint)
     out, at, in_bracket = ["^(?:"], 0, False
     separators, quantifiers = [")(", ")(?:"], list[int]()
     while at < len(pattern):
         character = pattern[at]
         if escape and not in_bracket and pattern.startswith(escape + '"', at):
             if not separators:
-                raise sql_error("2200C", "SQL regular expression may not contain more than two separators")
+                raise sql_error(
+                    SqlState.INVALID_USE_OF_ESCAPE_CHARACTER,
+                    "SQL regular expression may not contain more than two separators",
+                )
             at += 1
             out.append(separators.pop(0))
             for place in quantifiers if separators else ():

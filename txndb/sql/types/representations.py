@@ -25,6 +25,7 @@ from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
 from txndb.sql.types.search import queries, vectors, words
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 Parser = Callable[[str, EvalContext], Any]
 Formatter = Callable[[Any], str]
@@ -67,7 +68,9 @@ _BOOL_WORDS: Final = {"true": True, "false": False, "yes": True, "no": False, "o
 
 def invalid_syntax(type_name: str, text: str) -> NoReturn:
     """22P02, the error of most input functions."""
-    raise sql_error("22P02", f'invalid input syntax for type {type_name}: "{text}"')
+    raise sql_error(
+        SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type {type_name}: "{text}"'
+    )
 
 
 def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
@@ -84,7 +87,9 @@ def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
         # Twenty digits are already too many for an int64; int() itself refuses thousands of them.
         value = int(f"{match[1]}{match[2] or 0}") if len(match[2]) <= 20 else high + 1
         if not low <= value <= high:
-            raise sql_error("22003", f'value "{text}" is out of range for type {name}')
+            raise sql_error(
+                SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'value "{text}" is out of range for type {name}'
+            )
         return value + 2**32 if wraps and value < 0 else value
 
     return parse
@@ -117,7 +122,9 @@ def parse_float(text: str, ctx: EvalContext) -> float:
         return _special_float("double precision", text)
     value = float(text)
     if value in (float("inf"), float("-inf")) or (value == 0 and _has_nonzero_digit(text)):
-        raise sql_error("22003", f'"{text.strip()}" is out of range for type double precision')
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'"{text.strip()}" is out of range for type double precision'
+        )
     return value
 
 
@@ -131,7 +138,9 @@ def parse_float4(text: str, ctx: EvalContext) -> float:
         return _special_float("real", text)
     value = float(text)
     if abs(value) >= _FLOAT4_MAX or (abs(value) <= _FLOAT4_TINY and _has_nonzero_digit(text)):
-        raise sql_error("22003", f'"{text.strip()}" is out of range for type real')
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'"{text.strip()}" is out of range for type real'
+        )
     return to_single(value)
 
 
@@ -140,16 +149,18 @@ def to_single(value: float) -> float:
     try:
         result = float(struct.unpack("!f", struct.pack("!f", value))[0])
     except OverflowError:
-        raise sql_error("22003", "value out of range: overflow") from None
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
     if result == 0 and value != 0:
-        raise sql_error("22003", "value out of range: underflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return result
 
 
 def parse_text_value(text: str, ctx: EvalContext) -> str:
     """Validate a value of a text type, which may hold any character except NUL."""
     if "\0" in text:
-        raise sql_error("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+        raise sql_error(
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE, 'invalid byte sequence for encoding "UTF8": 0x00'
+        )
     return text
 
 
@@ -184,7 +195,7 @@ def parse_bytea(text: str, ctx: EvalContext) -> bytes:
             out.append(int(data[at + 1 : at + 4], 8))
             at += 4
         else:
-            raise sql_error("22P02", "invalid input syntax for type bytea")
+            raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, "invalid input syntax for type bytea")
     return bytes(out)
 
 
@@ -195,8 +206,12 @@ def parse_hex(digits: str) -> bytes:
     except ValueError:
         for character in digits:
             if character not in "0123456789abcdefABCDEF \n\t\r":
-                raise sql_error("22023", f'invalid hexadecimal digit: "{character}"') from None
-        raise sql_error("22023", "invalid hexadecimal data: odd number of digits") from None
+                raise sql_error(
+                    SqlState.INVALID_PARAMETER_VALUE, f'invalid hexadecimal digit: "{character}"'
+                ) from None
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "invalid hexadecimal data: odd number of digits"
+        ) from None
 
 
 def parse_uuid(text: str, ctx: EvalContext) -> bytes:
@@ -262,7 +277,9 @@ def decode_utf8(data: bytes) -> str:
         return str(data, "utf-8")
     except UnicodeDecodeError as error:
         bad = " ".join(f"0x{byte:02x}" for byte in data[error.start : max(error.end, error.start + 1)])
-        raise sql_error("22021", f'invalid byte sequence for encoding "UTF8": {bad}') from None
+        raise sql_error(
+            SqlState.CHARACTER_NOT_IN_REPERTOIRE, f'invalid byte sequence for encoding "UTF8": {bad}'
+        ) from None
 
 
 _INT2: Final = struct.Struct("!h")
@@ -287,7 +304,9 @@ _WEIGHT_MAX: Final = DIGITS_BEFORE_POINT_MAX // 4 - 1
 
 
 def bad_binary(type_name: str) -> NoReturn:
-    raise sql_error("22P03", f"incorrect binary data format for type {type_name}")
+    raise sql_error(
+        SqlState.INVALID_BINARY_REPRESENTATION, f"incorrect binary data format for type {type_name}"
+    )
 
 
 def encode_numeric(value: Decimal) -> bytes:
@@ -338,17 +357,17 @@ def decode_numeric(data: bytes) -> Decimal:
     if sign in _NUMERIC_SPECIAL:
         return _NUMERIC_SPECIAL[sign]
     if sign not in (_NUMERIC_POSITIVE, _NUMERIC_NEGATIVE):
-        raise sql_error("22P03", 'invalid sign in external "numeric" value')
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, 'invalid sign in external "numeric" value')
     if scale > SCALE_MAX:
-        raise sql_error("22P03", 'invalid scale in external "numeric" value')
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, 'invalid scale in external "numeric" value')
     if len(data) != 8 + 2 * count:
         bad_binary("numeric")
     groups = struct.unpack_from(f"!{count}H", data, 8)
     if groups and max(groups) > 9999:
-        raise sql_error("22P03", 'invalid digit in external "numeric" value')
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, 'invalid digit in external "numeric" value')
     digits = _joined(groups)
     if weight > _WEIGHT_MAX:
-        raise sql_error("22003", "value overflows numeric format")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format")
     missing = scale + 4 * (weight - count + 1)
     digits = digits * 10**missing if missing >= 0 else digits // 10**-missing
     return from_digits(-digits if sign == _NUMERIC_NEGATIVE else digits, scale)
@@ -422,7 +441,7 @@ def _decode_char(data: bytes) -> str:
 
 def _decode_jsonb(data: bytes) -> str:
     if data[:1] != b"\1":
-        raise sql_error("XX000", f"unsupported jsonb version number {data[0] if data else 0}")
+        raise sql_error(SqlState.INTERNAL_ERROR, f"unsupported jsonb version number {data[0] if data else 0}")
     return jsontext.canonical(decode_utf8(data[1:]))
 
 

@@ -58,6 +58,7 @@ from txndb.sql.types.representations import (
     format_identity,
     parse_text_value,
 )
+from txndb.sqlstate import SqlState
 
 
 def _reg_parser(kind: str) -> Parser:
@@ -67,7 +68,7 @@ def _reg_parser(kind: str) -> Parser:
         if text.isascii() and text.isdigit():
             return int(text_parser(OID)(text, ctx))
         if ctx.names is None:
-            raise sql_error("0A000", f"{kind} needs a catalog to resolve {text!r}")
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"{kind} needs a catalog to resolve {text!r}")
         return ctx.names.oid_of(kind, text)
 
     return parse
@@ -129,8 +130,12 @@ def _base_parser(sql_type: SqlType) -> Parser:
     if sql_type.element:
         return _array_parser(sql_type)
     if sql_type.oid == RECORD.oid:
-        raise sql_error("0A000", "input of anonymous composite types is not implemented")
-    raise sql_error("0A000", f"cannot accept a value of type {format_type(sql_type.oid)}")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "input of anonymous composite types is not implemented"
+        )
+    raise sql_error(
+        SqlState.FEATURE_NOT_SUPPORTED, f"cannot accept a value of type {format_type(sql_type.oid)}"
+    )
 
 
 def parse_text(sql_type: SqlType, text: str, ctx: EvalContext = DEFAULT_CONTEXT) -> Any:

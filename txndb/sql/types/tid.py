@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from txndb.errors import LimitError, sql_error
 from txndb.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
+from txndb.sqlstate import SqlState
 
 Key = tuple[Any, ...]
 
@@ -36,7 +37,7 @@ class KeySpace(NamedTuple):
 def parse(text: str) -> int:
     match = _TEXT.fullmatch(text)
     if match is None or int(match[1]) >= 2**32 or int(match[2]) > _OFFSETS:
-        raise sql_error("22P02", f'invalid input syntax for type tid: "{text}"')
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type tid: "{text}"')
     return int(match[1]) << 16 | int(match[2])
 
 
@@ -50,7 +51,7 @@ def encode(tid: int) -> bytes:
 
 def decode(data: bytes) -> int:
     if len(data) != _BINARY.size:
-        raise sql_error("22P03", "incorrect binary data format for type tid")
+        raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "incorrect binary data format for type tid")
     return int.from_bytes(data, "big")
 
 
@@ -104,7 +105,11 @@ class Ctids:
             return (number,)
         if tid not in self._rows:
             message = f"ctid {show(tid)} was not read in this transaction"
-            raise sql_error("55000", message, hint="Use the primary key to name a row across transactions.")
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                message,
+                hint="Use the primary key to name a row across transactions.",
+            )
         self._transaction = transaction
         owner, key = self._rows[tid]
         return key if owner == table_id else None

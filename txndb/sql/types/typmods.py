@@ -18,6 +18,7 @@ from txndb.sql.types.numeric.decimals import (
     apply_numeric_typmod,
     numeric_precision_scale,
 )
+from txndb.sqlstate import SqlState
 
 CHARACTERS_MAX: Final = 10_485_760
 NUMERIC_PRECISION_MAX: Final = 1000
@@ -40,25 +41,28 @@ class Modifier(NamedTuple):
 
 def _length_typmod(name: str, longest: int, header: int, modifiers: Sequence[int]) -> int:
     if len(modifiers) != 1:
-        raise sql_error("22023", "invalid type modifier")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid type modifier")
     if modifiers[0] < 1:
-        raise sql_error("22023", f"length for type {name} must be at least 1")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"length for type {name} must be at least 1")
     if modifiers[0] > longest:
-        raise sql_error("22023", f"length for type {name} cannot exceed {longest}")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"length for type {name} cannot exceed {longest}")
     return modifiers[0] + header
 
 
 def _numeric_typmod(modifiers: Sequence[int]) -> int:
     if len(modifiers) not in (1, 2):
-        raise sql_error("22023", "invalid NUMERIC type modifier")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid NUMERIC type modifier")
     precision = modifiers[0]
     scale = modifiers[1] if len(modifiers) == 2 else 0
     if not 1 <= precision <= NUMERIC_PRECISION_MAX:
         raise sql_error(
-            "22023", f"NUMERIC precision {precision} must be between 1 and {NUMERIC_PRECISION_MAX}"
+            SqlState.INVALID_PARAMETER_VALUE,
+            f"NUMERIC precision {precision} must be between 1 and {NUMERIC_PRECISION_MAX}",
         )
     if not -NUMERIC_PRECISION_MAX <= scale <= NUMERIC_PRECISION_MAX:
-        raise sql_error("22023", f"NUMERIC scale {scale} must be between -1000 and 1000")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"NUMERIC scale {scale} must be between -1000 and 1000"
+        )
     return (precision << 16 | scale & 0x7FF) + VARLENA_HEADER_BYTES
 
 
@@ -72,7 +76,9 @@ def fit_varchar(value: str, length: int) -> str:
     if len(value) <= length:
         return value
     if value[length:].strip(" "):
-        raise sql_error("22001", f"value too long for type character varying({length})")
+        raise sql_error(
+            SqlState.STRING_DATA_RIGHT_TRUNCATION, f"value too long for type character varying({length})"
+        )
     return value[:length]
 
 
@@ -81,7 +87,7 @@ def fit_char(value: str, length: int) -> str:
     if len(value) <= length:
         return value.ljust(length)
     if value[length:].strip(" "):
-        raise sql_error("22001", f"value too long for type character({length})")
+        raise sql_error(SqlState.STRING_DATA_RIGHT_TRUNCATION, f"value too long for type character({length})")
     return value[:length]
 
 
@@ -92,9 +98,11 @@ def cut_char(value: str, length: int) -> str:
 
 def _temporal_typmod(name: str, suffix: str, modifiers: Sequence[int]) -> int:
     if len(modifiers) != 1:
-        raise sql_error("22023", "invalid type modifier")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid type modifier")
     if modifiers[0] < 0:
-        raise sql_error("22023", f"{name}({modifiers[0]}){suffix} precision must not be negative")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"{name}({modifiers[0]}){suffix} precision must not be negative"
+        )
     return min(modifiers[0], TEMPORAL_PRECISION_MAX)
 
 

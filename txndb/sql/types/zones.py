@@ -19,6 +19,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 from txndb.errors import sql_error
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
+from txndb.sqlstate import SqlState
 
 _EPOCH: Final = datetime(2000, 1, 1)
 _EPOCH_UTC: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # noqa: UP017
@@ -106,7 +107,7 @@ def zone_by_name(name: str) -> Zone:
     """The zone a name means: IANA name, abbreviation, or POSIX form (positive = west); 22023 when unknown."""
     found = find_zone(name)
     if found is None:
-        raise sql_error("22023", f'time zone "{name}" not recognized')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'time zone "{name}" not recognized')
     return found
 
 

@@ -25,11 +25,12 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.client import Error
 from txndb.errors import OutcomeUnknownError, RetryError, SqlError
+from txndb.sqlstate import SqlState
 from txndb.testing.jepsen.channel import Channel, DriverChannel, StatementResult
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import RecordingClient
 
-_UNKNOWN: Final = ("08007", "40003")
+_UNKNOWN: Final = (SqlState.TRANSACTION_RESOLUTION_UNKNOWN, SqlState.STATEMENT_COMPLETION_UNKNOWN)
 
 
 class UnknownOutcome(msgspec.Struct, frozen=True):

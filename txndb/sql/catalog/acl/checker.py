@@ -29,6 +29,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sqlstate import SqlState
 
 T = TypeVar("T", bound=Owned)
 _ON_ALL: Final = {
@@ -38,7 +39,7 @@ _ON_ALL: Final = {
 
 
 def denied(found: Owned) -> SqlError:
-    return sql_error("42501", f"permission denied for {noun(found)} {found.name}")
+    return sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for {noun(found)} {found.name}")
 
 
 def role_name(catalog: Catalog, role_id: int) -> str:
@@ -101,7 +102,7 @@ class AclChecker:
 
     def must_be_member(self, role: RoleDesc) -> None:
         if not self.is_member(role.id):
-            raise sql_error("42501", f'must be member of role "{role.name}"')
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'must be member of role "{role.name}"')
 
     def acts_for(self, role_id: int) -> bool:
         """Return whether this role has the privileges of the given role."""
@@ -120,14 +121,17 @@ class AclChecker:
 
     def must_be_superuser(self, to: str) -> None:
         if not self.superuser:
-            raise sql_error("42501", f"must be superuser to {to}")
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"must be superuser to {to}")
 
     def must_be_able_to_signal(self, role_id: int) -> None:
         """Raise 42501 unless the user may cancel or end the sessions of a role."""
         if self.of(role_id).superuser:
             self.must_be_superuser("signal a superuser's session")
         if not (self.acts_for(role_id) or self.acts_for(SIGNAL_BACKEND_ID)):
-            raise sql_error("42501", "must be a member of the session's role, or of pg_signal_backend")
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE,
+                "must be a member of the session's role, or of pg_signal_backend",
+            )
 
     # --- objects
 
@@ -136,7 +140,9 @@ class AclChecker:
 
     def must_own(self, found: Owned, called: str = "") -> None:
         if not self.owns(found):
-            raise sql_error("42501", f"must be owner of {called or f'{noun(found)} {found.name}'}")
+            raise sql_error(
+                SqlState.INSUFFICIENT_PRIVILEGE, f"must be owner of {called or f'{noun(found)} {found.name}'}"
+            )
 
     def given(self, acl: Acl, *, options: bool = False) -> str:
         """Return the privilege letters that an ACL grants to this role, or with `options` its grant options."""

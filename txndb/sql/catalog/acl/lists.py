@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     ViewDesc,
 )
+from txndb.sqlstate import SqlState
 
 Owned = SchemaObject | SchemaDesc | DatabaseDesc
 
@@ -121,7 +122,11 @@ def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, c
     lost = ordered(old.options, left.options + may_grant(acl, old.grantee_id))
     for item in [one for one in acl if one.grantor_id == old.grantee_id and set(one.privileges) & set(lost)]:
         if not cascade:
-            raise sql_error("2BP01", "dependent privileges exist", hint="Use CASCADE to revoke them too.")
+            raise sql_error(
+                SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+                "dependent privileges exist",
+                hint="Use CASCADE to revoke them too.",
+            )
         acl = revoked(acl, replace(item, privileges=lost, options=lost), may_grant, cascade=True)
     return acl
 

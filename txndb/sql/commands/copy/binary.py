@@ -14,6 +14,7 @@ from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.commands.copy.rows import RowBuffer
 from txndb.sql.executor.codegen import Row
+from txndb.sqlstate import SqlState
 
 SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0"
 HEADER: Final = SIGNATURE + bytes(8)
@@ -52,7 +53,7 @@ class _NeedMoreData(Exception):
 
 
 def _format_error(message: str) -> SqlError:
-    return sql_error("22P04", message)
+    return sql_error(SqlState.BAD_COPY_FILE_FORMAT, message)
 
 
 class BinaryReader:

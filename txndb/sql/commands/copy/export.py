@@ -28,6 +28,7 @@ from txndb.sql.session.destinations import ToResult
 from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sqlstate import SqlState
 
 
 async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:
@@ -42,7 +43,7 @@ async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Resu
             found_table = maybe_table(await used.tracking_catalog(), session.context.info, node.table)
         if found_table is not None and found_table.strategy:
             message = f'cannot copy from partitioned table "{found_table.name}"'
-            raise sql_error("42809", message, hint="Use COPY (SELECT ...) TO.")
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, hint="Use COPY (SELECT ...) TO.")
         if found_table is not None and any(c.generated is not None for c in found_table.columns):
             copied = copied_columns(found_table, node)
             targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in copied)

@@ -17,6 +17,7 @@ from txndb.errors import sql_error
 from txndb.sql.commands.copy.layout import Layout
 from txndb.sql.commands.copy.records import quoted_part
 from txndb.sql.types.encodings import UTF8, Decoder
+from txndb.sqlstate import SqlState
 
 Field = str | None
 Column = Sequence[Field]
@@ -191,7 +192,7 @@ class CsvFields:
         parts = record.split(quote)
         last = len(parts) - 1
         if last % 2:
-            raise sql_error("22P04", "unterminated CSV quoted field")
+            raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, "unterminated CSV quoted field")
         found: list[Field] = []
         field = ""
         quoted = False
@@ -238,6 +239,6 @@ class CsvFields:
                 field = ""
                 quoted = False
         if at != len(record):
-            raise sql_error("22P04", "unterminated CSV quoted field")
+            raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, "unterminated CSV quoted field")
         found.append(None if not quoted and field == null else field)
         return found

@@ -11,6 +11,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.types.encodings import UTF8, Encoding, find_encoding
+from txndb.sqlstate import SqlState
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -37,7 +38,7 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
     encoding = find_encoding(options.encoding if options.encoding is not None else client_encoding)
     if encoding is None:
         message = 'argument to option "encoding" must be a valid encoding name'
-        raise sql_error("22023", message, position=options.encoding_pos)
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, position=options.encoding_pos)
     if not encoding.codec:
         raise FeatureNotSupportedError(
             f"COPY in encoding {encoding.name} is not supported",
@@ -57,12 +58,15 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
             if name not in table:
                 message = f'column "{name}" of relation "{node.table}" does not exist'
                 raise sql_error(
-                    "42703", message if node.table is not None else f'column "{name}" does not exist'
+                    SqlState.UNDEFINED_COLUMN,
+                    message if node.table is not None else f'column "{name}" does not exist',
                 )
             if name in names[:at]:
-                raise sql_error("42701", f'column "{name}" specified more than once')
+                raise sql_error(SqlState.DUPLICATE_COLUMN, f'column "{name}" specified more than once')
             if name not in columns:
-                raise sql_error("42P10", f'{word} column "{name}" not referenced by COPY')
+                raise sql_error(
+                    SqlState.INVALID_COLUMN_REFERENCE, f'{word} column "{name}" not referenced by COPY'
+                )
         return tuple(column in names for column in columns)
 
     all_quoted = options.force_quote == ("*",)
@@ -87,5 +91,7 @@ def copied_columns(table: TableDesc, node: ast.Copy) -> tuple[str, ...]:
         column = table.column(name)
         if column is not None and column.generated is not None:
             detail = "Generated columns cannot be used in COPY."
-            raise sql_error("42P10", f'column "{name}" is a generated column', detail=detail)
+            raise sql_error(
+                SqlState.INVALID_COLUMN_REFERENCE, f'column "{name}" is a generated column', detail=detail
+            )
     return node.columns or tuple(c.name for c in table.columns if not c.hidden and c.generated is None)

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.commands.copy.layout import Layout
+from txndb.sqlstate import SqlState
 
 LINE_END: Final = re.compile(r"\r\n|\r|\n")
 _EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)
@@ -41,8 +42,12 @@ def _bare_line_end_error(char: str, csv: bool) -> SqlError:
     name, letter = ("carriage return", "r") if char == "\r" else ("newline", "n")
     if csv:
         hint = f"Use quoted CSV field to represent {name}."
-        return sql_error("22P04", f"unquoted {name} found in data", hint=hint)
-    return sql_error("22P04", f"literal {name} found in data", hint=f'Use "\\{letter}" to represent {name}.')
+        return sql_error(SqlState.BAD_COPY_FILE_FORMAT, f"unquoted {name} found in data", hint=hint)
+    return sql_error(
+        SqlState.BAD_COPY_FILE_FORMAT,
+        f"literal {name} found in data",
+        hint=f'Use "\\{letter}" to represent {name}.',
+    )
 
 
 def _has_other_line_end(text: str, end: str, ends: int) -> bool:
@@ -140,8 +145,12 @@ class TextSplitter:
     def _marker_error(self, rest: str, closed: bool) -> SqlError | None:
         """Return the error, if any, for an end marker that `rest` follows on its line."""
         if rest[:1] == "\n" or _other_style(rest, self.line_end):
-            return sql_error("22P04", _END_STYLE)
-        return sql_error("22P04", "end-of-copy marker corrupt") if rest or not closed else None
+            return sql_error(SqlState.BAD_COPY_FILE_FORMAT, _END_STYLE)
+        return (
+            sql_error(SqlState.BAD_COPY_FILE_FORMAT, "end-of-copy marker corrupt")
+            if rest or not closed
+            else None
+        )
 
 
 def _whole_escapes(text: str) -> int:
@@ -270,7 +279,7 @@ class CsvSplitter:
                 self.ended = True
                 return records[:at]
             if record[:2] == "\\." and _other_style(record[2:4], self.line_end):
-                self.error = sql_error("22P04", _END_STYLE)
+                self.error = sql_error(SqlState.BAD_COPY_FILE_FORMAT, _END_STYLE)
                 self._open = []
                 return records[:at]
             if "\r" in record or "\n" in record:

@@ -17,6 +17,7 @@ from txndb.sql.commands.copy.layout import Layout
 from txndb.sql.commands.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import Decoder
+from txndb.sqlstate import SqlState
 
 SHOWN_BYTES_MAX: Final = 100
 
@@ -122,12 +123,12 @@ class RowReader:
         expected = len(self._names)
         if len(found) != expected:
             message = f"wrong number of fields in header line: got {len(found)}, expected {expected}"
-            raise sql_error("22P04", message)
+            raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, message)
         for number, (field, name) in enumerate(zip(found, self._names, strict=True), 1):
             if field != name:
                 got = f'null value ("{self._layout.null}")' if field is None else f'"{field}"'
                 message = f'column name mismatch in header line field {number}: got {got}, expected "{name}"'
-                raise sql_error("22P04", message)
+                raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, message)
 
     def _take(self, records: list[str], batch: RowBuffer) -> None:
         env = self._env
@@ -150,14 +151,16 @@ class RowReader:
         try:
             found = self._fields.fields(record) if self._names or record else []
             if len(found) > len(self._names):
-                raise sql_error("22P04", "extra data after last expected column")
+                raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, "extra data after last expected column")
             row = []
             for name, field, parse in zip(self._names, found, self._parsers, strict=False):
                 column = name
                 row.append(None if field is None else parse(field, self._env))
             column = ""
             if len(found) < len(self._names):
-                raise sql_error("22P04", f'missing data for column "{self._names[len(found)]}"')
+                raise sql_error(
+                    SqlState.BAD_COPY_FILE_FORMAT, f'missing data for column "{self._names[len(found)]}"'
+                )
         except TxndbError as error:
             error.context = batch.context_of_next(record)
             if column:

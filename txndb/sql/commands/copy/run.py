@@ -40,6 +40,7 @@ from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.timeouts import Bound
+from txndb.sqlstate import SqlState
 
 BATCH_ROWS = 1000
 
@@ -197,7 +198,7 @@ class CopyFrom:
             done = await (self.loader or self.insert).insert(await self.x.call(self.stored, given), self.x)
         except SqlError as error:
             if error.row is not None:
-                unique = error.code == "23505"
+                unique = error.code == SqlState.UNIQUE_VIOLATION
                 error.context = batch.context_of(error.row) if unique else batch.context_with_text(error.row)
             raise
         self.count += len(given) if done is None else done[0]

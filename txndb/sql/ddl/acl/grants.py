@@ -42,6 +42,7 @@ from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.acltree import DefaultPrivileges, Grant, Privilege
+from txndb.sqlstate import SqlState
 
 
 def _kind(node: Grant) -> str:
@@ -55,9 +56,11 @@ def _letters(privilege: Privilege, kind: str, also: str = "") -> str:
         return ALL[kind]
     letter = LETTERS.get(privilege.word.upper())
     if letter is None:
-        raise sql_error("42601", f'unrecognized privilege type "{privilege.word}"')
+        raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized privilege type "{privilege.word}"')
     if letter not in ALL[kind] + also:
-        raise sql_error("0LP01", f"invalid privilege type {WORDS[letter]} for {kind}")
+        raise sql_error(
+            SqlState.INVALID_GRANT_OPERATION, f"invalid privilege type {WORDS[letter]} for {kind}"
+        )
     return letter
 
 
@@ -74,7 +77,7 @@ def _objects(c: DdlContext, node: Grant) -> Iterator[Owned]:
         else:
             found = cast(Owned, find_owned(c, node.kind, name))
             if node.kind == "DOMAIN" and not cast(TypeDesc, found).base_oid:
-                raise sql_error("42809", f'"{found.name}" is not a domain')
+                raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a domain')
             yield as_in(c.catalog, c.info.database_id, found)
 
 
@@ -111,7 +114,7 @@ class _AclChange:
         self._c, self._node = c, node
         self._grantees = [grantee_id(c, name) for name in node.roles]
         if node.gives and node.option and PUBLIC in self._grantees:
-            raise sql_error("0LP01", "grant options can only be granted to roles")
+            raise sql_error(SqlState.INVALID_GRANT_OPERATION, "grant options can only be granted to roles")
 
     def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
         """Apply the change to one ACL. For a column's ACL, `above` is the ACL of its table."""
@@ -126,7 +129,10 @@ class _AclChange:
                 for item in [one for one in left if one.grantee_id == grantee]:
                     left = revoked(left, item, options, cascade=True)
                 if ordered(letters, without=options(left, grantor_id)):
-                    raise sql_error("0LP01", "grant options cannot be granted back to your own grantor")
+                    raise sql_error(
+                        SqlState.INVALID_GRANT_OPERATION,
+                        "grant options cannot be granted back to your own grantor",
+                    )
             acl = merged((*acl, AclItem(grantee, grantor_id, letters, letters * node.option)))
         return acl
 
@@ -146,7 +152,11 @@ class _AclChange:
     def _limit_to_grantable(self, found: Owned, acl: Acl, letters: str, above: Acl = ()) -> Acl:
         grantor_id, allowed = self._grantor(found, (*above, *acl), letters)
         if not allowed or (allowed != letters and self._node.privileges[0].word != "all"):
-            done, code = ("were granted", "01007") if self._node.gives else ("could be revoked", "01006")
+            done, code = (
+                ("were granted", SqlState.PRIVILEGE_NOT_GRANTED)
+                if self._node.gives
+                else ("could be revoked", SqlState.PRIVILEGE_NOT_REVOKED)
+            )
             self._c.warn(f'{"not all" if allowed else "no"} privileges {done} for "{found.name}"', code)
         return self.of_list(acl, allowed, grantor_id, found.owner_id, above)
 
@@ -158,13 +168,16 @@ class _AclChange:
         whole = ordered(set(asked) & set(ALL[kind]))
         if whole != asked and isinstance(found, SequenceDesc):
             self._c.warn(
-                f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges', "0LP01"
+                f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges',
+                SqlState.INVALID_GRANT_OPERATION,
             )
         made = replace(found, acl=self._limit_to_grantable(found, acl_of(found), whole)) if whole else found
         if isinstance(made, TableDesc | ViewDesc):
             return self._of_columns(made, acl_of(found), whole)
         if any(one.columns for one in privileges):
-            raise sql_error("0LP01", "column privileges are only valid for relations")
+            raise sql_error(
+                SqlState.INVALID_GRANT_OPERATION, "column privileges are only valid for relations"
+            )
         return made
 
     def _of_columns(self, found: TableDesc | ViewDesc, above: Acl, whole: str) -> Owned:
@@ -188,7 +201,7 @@ class _AclChange:
 async def grant(c: DdlContext, node: Grant) -> str:
     c.needs("changes of privileges", node.pos)
     if node.grantor is not None and find_role(c, node.grantor).id != c.info.role_id:
-        raise sql_error("0A000", "grantor must be current user")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "grantor must be current user")
     objects = list(_objects(c, node))
     store_acls(c, list(map(_AclChange(c, node).of_object, objects)))
     return "GRANT" if node.gives else "REVOKE"
@@ -210,9 +223,11 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
     c.needs("changes of privileges", node.pos)
     kind, change = _kind(node.change), _AclChange(c, node.change)
     if any(one.columns for one in node.change.privileges):
-        raise sql_error("0LP01", "default privileges cannot be set for columns")
+        raise sql_error(SqlState.INVALID_GRANT_OPERATION, "default privileges cannot be set for columns")
     if kind == "schema" and node.schemas:
-        raise sql_error("0LP01", "default privileges on schemas cannot be set IN SCHEMA")
+        raise sql_error(
+            SqlState.INVALID_GRANT_OPERATION, "default privileges on schemas cannot be set IN SCHEMA"
+        )
     letters = "".join(_letters(one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
         c.acl_checker.must_be_member(role)

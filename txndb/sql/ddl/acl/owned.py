@@ -25,6 +25,7 @@ from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse.acltree import ChangeOwned
+from txndb.sqlstate import SqlState
 
 
 def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
@@ -50,10 +51,11 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
     heir = None if node.heir is None else find_role(c, node.heir)
     verb = "drop" if heir is None else "reassign"
     if not all(map(c.acl_checker.acts_for, ids if heir is None else {*ids, heir.id})):
-        raise sql_error("42501", f"permission denied to {verb} objects")
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied to {verb} objects")
     if ids & {ROOT_ROLE_ID, *BUILT_IN_ROLES}:
         raise sql_error(
-            "2BP01", f"cannot {verb} the objects of a role that is required by the database system"
+            SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+            f"cannot {verb} the objects of a role that is required by the database system",
         )
     own = [
         one for one in _dependents(c, ids) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)

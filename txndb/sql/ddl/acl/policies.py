@@ -11,6 +11,7 @@ from txndb.sql.ddl.definitions import define_policy, unlocated
 from txndb.sql.ddl.roles import grantee_id
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.parse.acltree import Policy
+from txndb.sqlstate import SqlState
 
 
 async def change_policy(c: DdlContext, node: Policy) -> str:
@@ -22,12 +23,12 @@ async def change_policy(c: DdlContext, node: Policy) -> str:
         return tag
     kept = {policy.name: policy for policy in table.policies}
     if (new := {"CREATE": node.name, "RENAME": node.text}.get(node.verb)) in kept:
-        raise sql_error("42710", f'policy "{new}" for table "{table.name}" already exists')
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'policy "{new}" for table "{table.name}" already exists')
     old = kept.pop(node.name, None)
     if node.verb == "CREATE":
         old = PolicyDesc(await c.new_ids(1), node.name, node.command, node.permissive)
     if old is None:
-        c.missing("42704", f'policy "{node.name}" for table "{table.name}"', node.if_exists)
+        c.missing(SqlState.UNDEFINED_OBJECT, f'policy "{node.name}" for table "{table.name}"', node.if_exists)
         return tag
     if node.verb != "DROP":
         made = _changed(c, table, old, node)
@@ -42,12 +43,12 @@ def _changed(c: DdlContext, table: TableDesc, policy: PolicyDesc, node: Policy) 
             replace(policy, name=node.text) if node.verb == "RENAME" else replace(policy, comment=node.text)
         )
     if node.check is not None and policy.command in ("SELECT", "DELETE"):
-        raise sql_error("42601", "WITH CHECK cannot be applied to SELECT or DELETE")
+        raise sql_error(SqlState.SYNTAX_ERROR, "WITH CHECK cannot be applied to SELECT or DELETE")
     if node.using is not None and policy.command == "INSERT":
-        raise sql_error("42601", "only WITH CHECK expression allowed for INSERT")
+        raise sql_error(SqlState.SYNTAX_ERROR, "only WITH CHECK expression allowed for INSERT")
     role_ids = tuple(grantee_id(c, name) for name in node.roles) or policy.role_ids
     if PUBLIC in role_ids and len(role_ids) > 1:
-        c.warn("ignoring specified roles other than PUBLIC", "22023")
+        c.warn("ignoring specified roles other than PUBLIC", SqlState.INVALID_PARAMETER_VALUE)
         role_ids = (PUBLIC,)
     with unlocated():
         using = policy.using if node.using is None else define_policy(c.statement(), table, node.using.expr)

@@ -33,32 +33,36 @@ from txndb.sql.executor.codegen import Row, batch_filter
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.partitiontree import ForValues
+from txndb.sqlstate import SqlState
 
 
 def _table(c: DdlContext, name: ast.Name) -> TableDesc:
     found = find_table(c.catalog, c.info, replace(name, pos=0))
     c.acl_checker.must_own(found)
     if found.query:
-        raise sql_error("42809", f'"{found.name}" is not a table')
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a table')
     return found
 
 
 def _must_be_partitioned(table: TableDesc) -> None:
     if not table.strategy:
-        raise sql_error("42P17", f'table "{table.name}" is not partitioned')
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, f'table "{table.name}" is not partitioned')
 
 
 def _must_be_plain(table: TableDesc) -> None:
     if table.strategy or table.bound is not None:
         raise sql_error(
-            "42809", f'"{table.name}" is partitioned or a partition, and takes no part in inheritance'
+            SqlState.WRONG_OBJECT_TYPE,
+            f'"{table.name}" is partitioned or a partition, and takes no part in inheritance',
         )
 
 
 def named_parents(c: DdlContext, node: ast.CreateTable) -> list[TableDesc]:
     """Resolve and check the parents that a CREATE TABLE names."""
     if node.parents and node.partition_by is not None and node.bound is None:
-        raise sql_error("42P17", "cannot create partitioned table as inheritance child")
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION, "cannot create partitioned table as inheritance child"
+        )
     parents = [_table(c, name) for name in node.parents]
     for parent in parents:
         (_must_be_plain if node.bound is None else _must_be_partitioned)(parent)
@@ -78,9 +82,16 @@ async def join_parents(
 async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForValues | None) -> None:
     c.needs("partitions and children of tables")
     if parent.id in child.parent_ids or parent.id in [one.id for one in hierarchy_of(c.catalog, child)]:
-        raise sql_error("42P07", f'"{child.name}" would inherit from "{parent.name}" twice, or from itself')
+        raise sql_error(
+            SqlState.DUPLICATE_TABLE,
+            f'"{child.name}" would inherit from "{parent.name}" twice, or from itself',
+        )
     if c.catalog.is_temporary(parent) != c.catalog.is_temporary(child):
-        code = "42809" if values or c.catalog.is_temporary(parent) else "0A000"
+        code = (
+            SqlState.WRONG_OBJECT_TYPE
+            if values or c.catalog.is_temporary(parent)
+            else SqlState.FEATURE_NOT_SUPPORTED
+        )
         raise sql_error(code, "a table and its parent must both be temporary, or neither")
     must_fit(c, child, parent)
     child = replace(child, parent_ids=(*child.parent_ids, parent.id))
@@ -109,14 +120,16 @@ async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
     async def look(rows: list[Row]) -> None:
         if len(await c.x.call(within, rows)) < len(rows):
             message = f'partition constraint of relation "{table.name}" is violated by some row'
-            raise sql_error("23514", message, **table_fields(table))
+            raise sql_error(SqlState.CHECK_VIOLATION, message, **table_fields(table))
 
     await each_row(c, TableCodec(table), look)
 
 
 def _unlink(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
     if parent.id not in child.parent_ids:
-        raise sql_error("42P01", f'relation "{child.name}" is no partition or child of "{parent.name}"')
+        raise sql_error(
+            SqlState.UNDEFINED_TABLE, f'relation "{child.name}" is no partition or child of "{parent.name}"'
+        )
     c.apply([without_parent(c.catalog, child, parent.id), without_child(parent, child.id)])
 
 
@@ -155,7 +168,9 @@ async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDe
     _must_be_partitioned(table)
     child = _table(c, action.name)
     if child.parent_ids or (child.child_ids and not child.strategy):
-        raise sql_error("42809", f'"{child.name}" is already a partition, or takes part in inheritance')
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f'"{child.name}" is already a partition, or takes part in inheritance'
+        )
     await _link(c, table, child, action.bound)
     return c.current(table)
 

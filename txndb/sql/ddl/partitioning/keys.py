@@ -25,6 +25,7 @@ from txndb.sql.plan.expr import Col, columns_of, walk
 from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.hashing import is_hashed
 from txndb.sql.types.ordering import compares
+from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 KEY_PARTS_MAX: Final = 32
@@ -34,11 +35,13 @@ def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc
     """Return the new table with its partition strategy and key."""
     c.needs("partitioned tables", node.pos)
     if node.strategy not in ("range", "list", "hash"):
-        raise sql_error("22023", f'unrecognized partitioning strategy "{node.strategy}"')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'unrecognized partitioning strategy "{node.strategy}"'
+        )
     if len(node.elements) > KEY_PARTS_MAX:
-        raise sql_error("54011", f"a partition key has at most {KEY_PARTS_MAX} columns")
+        raise sql_error(SqlState.TOO_MANY_COLUMNS, f"a partition key has at most {KEY_PARTS_MAX} columns")
     if node.strategy == "list" and len(node.elements) > 1:
-        raise sql_error("42P17", "the key of a list has one column")
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "the key of a list has one column")
     key = tuple(_key_part(c, table, element, node.strategy) for element in node.elements)
     return replace(table, strategy=node.strategy, partition_key=key)
 
@@ -46,15 +49,22 @@ def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc
 def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strategy: str) -> KeyPart:
     expr, what = element.expr, "partition key expressions"
     if any(isinstance(n, ast.ColumnRef) and n.parts[-1] in SYSTEM_COLUMNS for n in nodes_in(expr)):
-        raise sql_error("42P17", "cannot use system column in partition key", position=element.pos)
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION,
+            "cannot use system column in partition key",
+            position=element.pos,
+        )
     bound = bind_index_expression(c.statement(), table, expr, what)
     type_, used = bound.type, [table.column_at(position) for position in columns_of(bound)]
     if not used or any(column.generated is not None for column in used):
-        raise sql_error("42P17", "a partition key cannot be constant, or use a generated column")
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION,
+            "a partition key cannot be constant, or use a generated column",
+        )
     if type_.category == "P":
-        raise sql_error("42P16", f"a partition key has pseudo-type {type_}")
+        raise sql_error(SqlState.INVALID_TABLE_DEFINITION, f"a partition key has pseudo-type {type_}")
     if not compares(type_):
-        raise sql_error("42704", f"data type {type_} has no default operator class")
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f"data type {type_} has no default operator class")
     if element.opclass not in ("", f"{type_.name}_ops"):
         raise FeatureNotSupportedError(
             "operator classes in partition keys are not supported", position=element.pos
@@ -87,16 +97,21 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
     """Build the bound of a new partition. Raise 42P17 if it is empty or overlaps another partition."""
     if node.strategy != parent.strategy and (node.strategy or parent.strategy == "hash"):
         raise sql_error(
-            "42P16",
+            SqlState.INVALID_TABLE_DEFINITION,
             f"invalid bound specification for a {parent.strategy} partition",
             position=node.pos if node.strategy else 0,
         )
     partition_bounds, made = bounds_of(c.catalog, parent), PartitionBound()
     if node.strategy == "hash":
         if node.remainder >= node.modulus:
-            raise sql_error("42P16", "remainder for hash partition must be less than modulus")
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION, "remainder for hash partition must be less than modulus"
+            )
         if any(other % node.modulus and node.modulus % other for other in partition_bounds.hashed):
-            raise sql_error("42P17", "each modulus of a table's partitions must divide the next larger one")
+            raise sql_error(
+                SqlState.INVALID_OBJECT_DEFINITION,
+                "each modulus of a table's partitions must divide the next larger one",
+            )
         made = PartitionBound(modulus=node.modulus, remainder=node.remainder)
     elif node.strategy == "list":
         made = PartitionBound(
@@ -106,16 +121,23 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
         made = PartitionBound(await _end(c, parent, node.values), await _end(c, parent, node.upper))
     position = start_of(node.values[0]) if node.values else node.pos
     if any(low >= high for low, high in partition_bounds.spans(made)):
-        raise sql_error("42P17", f'empty range bound specified for partition "{name}"', position=position)
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION,
+            f'empty range bound specified for partition "{name}"',
+            position=position,
+        )
     if other := partition_bounds.overlapping(made):
         message = f'partition "{name}" would overlap partition "{table_of(c.catalog, other).name}"'
-        raise sql_error("42P17", message, position=position)
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message, position=position)
     return made
 
 
 async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> tuple[Datum, ...]:
     if len(exprs) != len(parent.partition_key):
-        raise sql_error("42P16", "FROM and TO need one value for each column of the partition key")
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION,
+            "FROM and TO need one value for each column of the partition key",
+        )
     made: list[Datum] = []
     for part, expr in zip(parent.partition_key, exprs, strict=True):
         if isinstance(expr, ast.ColumnRef) and expr.parts in (("minvalue",), ("maxvalue",)):
@@ -123,9 +145,13 @@ async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> t
         else:
             datum = await _datum(c, parent, part, expr)
         if datum.word == "NULL":
-            raise sql_error("42P17", "cannot specify NULL in range bound")
+            raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "cannot specify NULL in range bound")
         if made and made[-1].word not in ("", datum.word):
-            raise sql_error("42804", f"only {made[-1].word} can follow {made[-1].word}", position=expr.pos)
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH,
+                f"only {made[-1].word} can follow {made[-1].word}",
+                position=expr.pos,
+            )
         made.append(datum)
     return tuple(made)
 

@@ -11,6 +11,7 @@ from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, colu
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
+from txndb.sqlstate import SqlState
 
 
 def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> ColumnDesc:
@@ -24,9 +25,9 @@ def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> Co
 def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
     """Raise 42804 unless two columns have the same type."""
     if (one.type_oid, one.typmod, one.domain_id) != (other.type_oid, other.typmod, other.domain_id):
-        raise sql_error("42804", f'column "{one.name}" has a type conflict')
+        raise sql_error(SqlState.DATATYPE_MISMATCH, f'column "{one.name}" has a type conflict')
     if column_type(one).ordering != column_type(other).ordering:
-        raise sql_error("42P21", f'column "{one.name}" has a collation conflict')
+        raise sql_error(SqlState.COLLATION_MISMATCH, f'column "{one.name}" has a collation conflict')
 
 
 def merged_columns(
@@ -44,10 +45,14 @@ def merged_columns(
         c.note(f'merging multiple inherited definitions of column "{name}"')
         must_be_alike(known, column)
         if (known.generated is None) != (column.generated is None):
-            raise sql_error("42804", f'inherited column "{name}" has a generation conflict')
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH, f'inherited column "{name}" has a generation conflict'
+            )
         values = known.default or known.generated, column.default or column.generated
         if all(values) and len({syntax_of(c.catalog, one) for one in values}) > 1 and name not in decided:
-            raise sql_error("42611", f'column "{name}" inherits conflicting default values')
+            raise sql_error(
+                SqlState.INVALID_COLUMN_DEFINITION, f'column "{name}" inherits conflicting default values'
+            )
         made[name] = replace(
             known, not_null=known.not_null or column.not_null, default=known.default or column.default
         )
@@ -58,7 +63,7 @@ def merged_columns(
                 c, made[column.name], column, partition=bool(parents[0].strategy), moves=moves
             )
         elif parents[0].strategy:
-            raise sql_error("42703", f'column "{column.name}" does not exist')
+            raise sql_error(SqlState.UNDEFINED_COLUMN, f'column "{column.name}" does not exist')
         else:
             made[column.name] = column
     return [replace(column, position=at) for at, column in enumerate(made.values())]
@@ -72,7 +77,8 @@ def _with_own(
         must_be_alike(handed, own)
     if handed.generated is not None and (own.generated or own.default):
         raise sql_error(
-            "42611", f'column "{own.name}" is generated in the parent, and cannot have another value'
+            SqlState.INVALID_COLUMN_DEFINITION,
+            f'column "{own.name}" is generated in the parent, and cannot have another value',
         )
     return replace(
         handed if partition else own,
@@ -84,14 +90,22 @@ def _with_own(
 
 
 def must_merge(
-    c: DdlContext, table: TableDesc, own: CheckDesc, parent: TableDesc, handed: CheckDesc, code: str = "42710"
+    c: DdlContext,
+    table: TableDesc,
+    own: CheckDesc,
+    parent: TableDesc,
+    handed: CheckDesc,
+    code: str = SqlState.DUPLICATE_OBJECT,
 ) -> None:
     """Raise unless a table's CHECK can be merged with its parent's CHECK of the same name."""
     of = f'constraint "{own.name}" of relation "{table.name}"'
     if syntax_of(c.catalog, own.expression, table) != syntax_of(c.catalog, handed.expression, parent):
         raise sql_error(code, f"{of} differs from the inherited one")
     if own.no_inherit or (handed.valid and not own.valid):
-        raise sql_error("42P17", f"{of} is NO INHERIT or NOT VALID, and the inherited one is not")
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION,
+            f"{of} is NO INHERIT or NOT VALID, and the inherited one is not",
+        )
 
 
 def note_merged(c: DdlContext, check: CheckDesc) -> None:
@@ -115,19 +129,25 @@ def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
     columns, checks = visible_columns(child), {check.name: check for check in child.checks}
     if parent.strategy and (more := columns.keys() - visible_columns(parent).keys()):
         raise sql_error(
-            "42804", f'table "{child.name}" has column "{min(more)}", and "{parent.name}" has not'
+            SqlState.DATATYPE_MISMATCH,
+            f'table "{child.name}" has column "{min(more)}", and "{parent.name}" has not',
         )
     for name, column in visible_columns(parent).items():
         own = columns.get(name)
         if own is None:
-            raise sql_error("42804", f'child table is missing column "{name}"')
+            raise sql_error(SqlState.DATATYPE_MISMATCH, f'child table is missing column "{name}"')
         must_be_alike(own, column)
         if column.not_null and not own.not_null:
-            raise sql_error("42804", f'column "{name}" in child table must be marked NOT NULL')
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH, f'column "{name}" in child table must be marked NOT NULL'
+            )
         wanted = syntax_of(c.catalog, column.generated, parent)
         if wanted is not None and syntax_of(c.catalog, own.generated, child) != wanted:
-            raise sql_error("42804", f'column "{name}" in child table must be generated as in the parent')
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH,
+                f'column "{name}" in child table must be generated as in the parent',
+            )
     for name, check in inheritable_checks(parent).items():
         if name not in checks:
-            raise sql_error("42804", f'child table is missing constraint "{name}"')
-        must_merge(c, child, checks[name], parent, check, "42804")
+            raise sql_error(SqlState.DATATYPE_MISMATCH, f'child table is missing constraint "{name}"')
+        must_merge(c, child, checks[name], parent, check, SqlState.DATATYPE_MISMATCH)

@@ -33,6 +33,7 @@ from txndb.sql.ddl.partitioning.merge_attributes import (
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.types.core import type_by_oid
+from txndb.sqlstate import SqlState
 
 Perform = Callable[[DdlContext, TableDesc, ast.AlterAction], Awaitable[None]]
 """Applies an action to a single table."""
@@ -59,7 +60,7 @@ class AlterRecursion:
     def _refuse_only(self, table: TableDesc) -> None:
         if self._only and table.child_ids:
             raise sql_error(
-                "42P16",
+                SqlState.INVALID_TABLE_DEFINITION,
                 f'this change of "{table.name}" must be made to its children too',
                 hint="Leave out ONLY.",
             )
@@ -117,7 +118,9 @@ class AlterRecursion:
     async def _set_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
         name, catalog = column_of(table, action.column).name, self._c.catalog
         if not action.not_null and any(column_of(one, name).not_null for one in ancestors_of(catalog, table)):
-            raise sql_error("42P16", f'column "{name}" is marked NOT NULL in parent table')
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION, f'column "{name}" is marked NOT NULL in parent table'
+            )
         if table.strategy and not (
             action.not_null and all(column_of(one, name).not_null for one in self._children(table))
         ):
@@ -126,14 +129,17 @@ class AlterRecursion:
 
     async def _add_column(self, table: TableDesc, action: ast.AddColumn) -> None:
         if table.bound is not None:
-            raise sql_error("42809", "cannot add column to a partition")
+            raise sql_error(SqlState.WRONG_OBJECT_TYPE, "cannot add column to a partition")
         await self._do(table, action)
         if action.column.name in visible_columns(table) or not table.child_ids:
             return
         self._refuse_only(table)
         column = column_of(self._c.current(table), action.column.name)
         if column.identity:
-            raise sql_error("42P16", "cannot add an identity column to a table that has children")
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION,
+                "cannot add an identity column to a table that has children",
+            )
         await self._add_column_to_children(
             table,
             column,
@@ -167,7 +173,10 @@ class AlterRecursion:
             self._c.apply([table.with_constraint(known.name, local=True)])
             return
         if table.strategy and isinstance(node, ast.ForeignKey) and self._only:
-            raise sql_error("42809", f'cannot use ONLY for foreign key on partitioned table "{table.name}"')
+            raise sql_error(
+                SqlState.WRONG_OBJECT_TYPE,
+                f'cannot use ONLY for foreign key on partitioned table "{table.name}"',
+            )
         if table.strategy and isinstance(node, ast.PrimaryKey | ast.Unique) and node.using_index:
             raise FeatureNotSupportedError("USING INDEX is not supported on partitioned tables")
         for name in node.columns if isinstance(node, ast.PrimaryKey) else ():
@@ -220,13 +229,17 @@ class AlterRecursion:
 
 def _inherited(table: TableDesc, name: str) -> SqlError:
     return sql_error(
-        "42P16", f'"{name}" of relation "{table.name}" is inherited, and changes with the parent only'
+        SqlState.INVALID_TABLE_DEFINITION,
+        f'"{name}" of relation "{table.name}" is inherited, and changes with the parent only',
     )
 
 
 def _refuse_key_column(table: TableDesc, name: str) -> None:
     if name in key_columns(table):
-        raise sql_error("42P16", f'column "{name}" is part of the partition key of relation "{table.name}"')
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION,
+            f'column "{name}" is part of the partition key of relation "{table.name}"',
+        )
 
 
 def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:

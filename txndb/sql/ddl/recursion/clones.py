@@ -23,6 +23,7 @@ from txndb.sql.ddl.foreign_keys import test_rows
 from txndb.sql.ddl.recursion.indexes import clone_indexes, register_partitioned_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 
 async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:
@@ -70,7 +71,10 @@ def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
 
 def _check_hierarchy(table: TableDesc) -> None:
     if table.strategy and any(check.no_inherit for check in table.checks):
-        raise sql_error("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION,
+            f'cannot add NO INHERIT constraint to partitioned table "{table.name}"',
+        )
     if (table.strategy or table.parent_ids) and any(
         t.for_each_row and (t.old_table or t.new_table) for t in table.triggers
     ):
@@ -89,7 +93,10 @@ def _check_clones_remain(parent: TableDesc, was: TableDesc, now: TableDesc) -> N
         message = f'"{one.name}" of partition "{now.name}" changes only with that of "{parent.name}"'
         if copy is None:
             constraint = isinstance(one, ForeignKeyDesc) or (isinstance(one, IndexDesc) and one.constraint)
-            raise sql_error("42P16" if constraint else "2BP01", message)
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION if constraint else SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+                message,
+            )
         if copy.deferral != one.deferral or (isinstance(one, TriggerDesc) and copy.name != one.name):
             raise FeatureNotSupportedError(message)
 

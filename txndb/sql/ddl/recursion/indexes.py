@@ -20,6 +20,7 @@ from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.indexes import create_index
 from txndb.sql.parse import ast
+from txndb.sqlstate import SqlState
 
 
 def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
@@ -119,7 +120,7 @@ def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
 def _index(c: DdlContext, name: ast.Name) -> tuple[TableDesc, IndexDesc]:
     found = c.index(name)
     if found is None:
-        code = "42P17" if c.relation(name) else "42P01"
+        code = SqlState.INVALID_OBJECT_DEFINITION if c.relation(name) else SqlState.UNDEFINED_TABLE
         raise sql_error(code, f'index "{name}" does not exist')
     return found
 
@@ -129,11 +130,15 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
     (parent, whole), (child, part) = _index(c, name), _index(c, action.name)
     message = f'cannot attach index "{part.name}" as a partition of index "{whole.name}"'
     if not parent.strategy:
-        raise sql_error("42809", message)
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, message)
     if child.id not in parent.child_ids or _part_of(child, whole) != (part if part.parent_id else None):
-        raise sql_error("55000", message, detail="Each partition has one part, and each part one parent.")
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            message,
+            detail="Each partition has one part, and each part one parent.",
+        )
     if not _can_attach(c, child, part, parent, whole):
-        raise sql_error("42P17", message, detail="Their definitions differ.")
+        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message, detail="Their definitions differ.")
     c.apply([child.with_index(replace(part, parent_id=whole.stable_id))])
     _validate(c, parent, whole)
 

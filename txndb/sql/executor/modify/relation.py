@@ -25,6 +25,7 @@ from txndb.sql.executor.writer import (
     write_row,
 )
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, Txn
 
 
@@ -241,4 +242,6 @@ class OnConflict:
 def affected_twice(command: str) -> SqlError:
     """Return the error for two source rows that match the same target row."""
     hint = "Ensure that no two rows of the source have the same key."
-    return sql_error("21000", f"{command} command cannot affect row a second time", hint=hint)
+    return sql_error(
+        SqlState.CARDINALITY_VIOLATION, f"{command} command cannot affect row a second time", hint=hint
+    )

@@ -20,6 +20,7 @@ from txndb.sql.executor.writer import in_turns
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.plan.physical import PARTITION_CHECK, InsertPlan, ModifyPlan
 from txndb.sql.types import format_text
+from txndb.sqlstate import SqlState
 
 
 class ChildRelation(ResultRelation):
@@ -90,7 +91,7 @@ class TupleRouter:
         if not self._in_bounds(row, x.params, x.env):
             name = self.table.name
             raise sql_error(
-                "23514",
+                SqlState.CHECK_VIOLATION,
                 f'new row for relation "{name}" violates partition constraint',
                 **table_fields(self.table),
             )
@@ -124,7 +125,7 @@ def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
     )
     detail = f"Partition key of the failing row contains ({names}) = ({values})."
     return sql_error(
-        "23514",
+        SqlState.CHECK_VIOLATION,
         f'no partition of relation "{table.name}" found for row',
         detail=detail,
         **table_fields(table),

@@ -25,6 +25,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writer import has_after_checks, txn_of
+from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 ROW_WORK: Final = 32
@@ -75,7 +76,7 @@ class _RelationState:
             (now,) = await txn_of(x).get([key], Lock.EXCLUSIVE)
             if now is None or codec.encode(codec.decode(now)) != codec.encode(old):
                 raise sql_error(
-                    "27000",
+                    SqlState.TRIGGERED_DATA_CHANGE_VIOLATION,
                     f"tuple to be {verb} was already modified by an operation triggered by the current command",
                     hint="Change other rows in an AFTER trigger.",
                 )
@@ -221,7 +222,9 @@ class ModifyState:
         x, dml = self._x, self._dml
         for name, holds in dml.check_options:
             if new is not None and not holds(new, x.params, x.env):
-                raise sql_error("44000", f'new row violates check option for view "{name}"')
+                raise sql_error(
+                    SqlState.WITH_CHECK_OPTION_VIOLATION, f'new row violates check option for view "{name}"'
+                )
         if dml.router is not None:
             self._triggers[event].after(old, new)
             if old is not None:

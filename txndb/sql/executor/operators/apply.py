@@ -13,6 +13,7 @@ from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sql.plan.expr import MemberSet, SubqueryFailure
+from txndb.sqlstate import SqlState
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
@@ -159,7 +160,10 @@ class Apply(Operator):
             return rows
         if self.kind == "scalar":
             if len(rows) > 1:
-                raise sql_error("21000", "more than one row returned by a subquery used as an expression")
+                raise sql_error(
+                    SqlState.CARDINALITY_VIOLATION,
+                    "more than one row returned by a subquery used as an expression",
+                )
             return rows[0][0] if rows else None
         values = [r[0] for r in rows]
         return MemberSet(values) if self.kind == "set" else values

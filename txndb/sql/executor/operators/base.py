@@ -18,6 +18,7 @@ from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import StatementRowStore
+from txndb.sqlstate import SqlState
 
 
 class Operator(Struct, eq=False):
@@ -172,7 +173,11 @@ class Limit(Operator):
 def check_bound(value: int | None, name: str) -> int | None:
     """Return the value of a LIMIT or OFFSET; raise an error if it is negative."""
     if value is not None and value < 0:
-        code = "2201W" if name == "LIMIT" else "2201X"
+        code = (
+            SqlState.INVALID_ROW_COUNT_IN_LIMIT_CLAUSE
+            if name == "LIMIT"
+            else SqlState.INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE
+        )
         raise sql_error(code, f"{name} must not be negative")
     return value
 

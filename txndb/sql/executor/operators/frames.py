@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from txndb.errors import sql_error
 from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
+from txndb.sqlstate import SqlState
 
 Spans = tuple[tuple[int, int], ...]
 """The [first, last) ranges of rows in a frame. Without EXCLUDE there is at most one."""
@@ -57,12 +58,17 @@ def checked(frame: Frame, distances: Sequence[Any]) -> tuple[Any, Any]:
         if bound is None:
             continue
         if distance is None:
-            raise sql_error("22004", f"frame {end} offset must not be null")
+            raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, f"frame {end} offset must not be null")
         size = interval.sort_key(distance) if bound.type.kind == "interval" else distance
         if size != size or size < 0:
             if frame.mode == "RANGE":
-                raise sql_error("22013", "invalid preceding or following size in window function")
-            raise sql_error("22013", f"frame {end} offset must not be negative")
+                raise sql_error(
+                    SqlState.INVALID_PRECEDING_OR_FOLLOWING_SIZE,
+                    "invalid preceding or following size in window function",
+                )
+            raise sql_error(
+                SqlState.INVALID_PRECEDING_OR_FOLLOWING_SIZE, f"frame {end} offset must not be negative"
+            )
     return distances[0], distances[1]
 
 

@@ -23,6 +23,7 @@ from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checke
 from txndb.sql.plan.expr import Const, WindowCall
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL
+from txndb.sqlstate import SqlState
 
 Values = Iterator[Any]
 
@@ -67,7 +68,9 @@ class Window(Operator):
 
 def _check(rows: Rows) -> None:
     if len(rows) > ROWS_HELD_MAX:
-        raise sql_error("54000", f"a window's partition has more than {ROWS_HELD_MAX} rows")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a window's partition has more than {ROWS_HELD_MAX} rows"
+        )
 
 
 class Function:
@@ -248,7 +251,9 @@ def _ntile(part: Partition, args: list[Any]) -> Values:
     if count is None:
         return iter([None] * len(part.rows))
     if count <= 0:
-        raise sql_error("22014", "argument of ntile must be greater than zero")
+        raise sql_error(
+            SqlState.INVALID_ARGUMENT_FOR_NTILE_FUNCTION, "argument of ntile must be greater than zero"
+        )
     size, larger = divmod(len(part.rows), count)
     edge = larger * (size + 1)
     return (
@@ -293,7 +298,10 @@ def _in_frame(name: str, args: list[Any], spans: Iterator[Spans]) -> Values:
                 yield None
                 continue
             if given[1] <= 0:
-                raise sql_error("22016", "argument of nth_value must be greater than zero")
+                raise sql_error(
+                    SqlState.INVALID_ARGUMENT_FOR_NTH_VALUE_FUNCTION,
+                    "argument of nth_value must be greater than zero",
+                )
         if not seen:
             yield None
         elif name == "last_value":

@@ -26,6 +26,7 @@ from txndb.sql.parse.acltree import (
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.routinetree import Signature
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 _FLAGS: Final = ("superuser", "login", "inherit", "createrole", "createdb", "replication", "bypassrls")
 _Objects = tuple[str, tuple[ast.Name | Signature, ...], bool]
@@ -36,7 +37,7 @@ def _once_each(options: list[RoleOption] | None) -> tuple[RoleOption, ...]:
     found: dict[str, RoleOption] = {}
     for option in options or ():
         if found.setdefault(option.name, option) is not option:
-            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=option.pos)
     return tuple(found.values())
 
 
@@ -48,7 +49,9 @@ def _singular(ctx: ParseContext, word: Token, *others: str) -> str:
 
 def _role_names(granted: list[Privilege]) -> tuple[str, ...]:
     if any(one.columns for one in granted):
-        raise sql_error("0LP01", "column names cannot be included in GRANT/REVOKE ROLE")
+        raise sql_error(
+            SqlState.INVALID_GRANT_OPERATION, "column names cannot be included in GRANT/REVOKE ROLE"
+        )
     return tuple(one.word for one in granted)
 
 
@@ -74,7 +77,7 @@ def session_role(ctx: ParseContext, pos: int) -> str:
 
 def role_flag(ctx: ParseContext, pos: int, word: str) -> RoleOption:
     if word.removeprefix("no") not in _FLAGS:
-        raise sql_error("42601", f'unrecognized role option "{word}"', position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized role option "{word}"', position=pos)
     return RoleOption(word.removeprefix("no"), word in _FLAGS, pos=pos)
 
 
@@ -238,7 +241,9 @@ def create_policy(
     parts: _Parts,
 ) -> Policy:
     if kind is not None and kind.value not in ("permissive", "restrictive"):
-        raise sql_error("42601", f'unrecognized row security option "{kind.value}"', position=kind.start + 1)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, f'unrecognized row security option "{kind.value}"', position=kind.start + 1
+        )
     permissive = kind is None or kind.value == "permissive"
     return Policy("CREATE", name, table, *parts, command or "ALL", permissive, pos=pos)
 

@@ -12,6 +12,7 @@ from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 add_column = NodeBuilder(ast.AddColumn, "if_not_exists column")
 drop_column = NodeBuilder(ast.DropColumn, "if_exists name cascade")
@@ -83,7 +84,9 @@ def set_identity(
 ) -> ast.AlterAction:
     kinds = [change["identity"] for change in changes if "identity" in change]
     if len(kinds) > 1:
-        raise sql_error("42601", "conflicting or redundant options", position=changes[-1]["pos"])
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=changes[-1]["pos"]
+        )
     options = [change for change in changes if "identity" not in change]
     given = sequence_definition(ctx, pos, options) if options else None
     return ast.SetIdentity(column.value, kinds[0] if kinds else None, options=given, pos=pos)
@@ -93,7 +96,7 @@ def options_change(
     ctx: ParseContext, pos: int, word: Token, options: list[ast.StorageParameter]
 ) -> ast.SetOptions:
     if word.kind == "RESET" and any(option.value is not None for option in options):
-        raise sql_error("42601", "RESET must not include values for parameters")
+        raise sql_error(SqlState.SYNTAX_ERROR, "RESET must not include values for parameters")
     return ast.SetOptions(None, pairs_of(options), word.kind == "RESET", pos=pos)
 
 

@@ -11,6 +11,7 @@ from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.precedence import Item
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 _TRIMS: Final = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim", None: "btrim"}
 
@@ -41,7 +42,7 @@ def function_call(
         return call
     if within is not None and (call.order_by or call.distinct or call.variadic):
         what = "multiple ORDER BY clauses" if call.order_by else "DISTINCT"
-        raise sql_error("42601", f"cannot use {what} with WITHIN GROUP", position=within[0].pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, f"cannot use {what} with WITHIN GROUP", position=within[0].pos)
     return msgspec.structs.replace(call, filter=filter_, over=over, within=tuple(within or ()))
 
 
@@ -101,7 +102,7 @@ def substring_similar(
 ) -> ast.Expr:
     like = precedence.resolve([*text, precedence.infix("SIMILAR TO", similar.start + 1), *rest], ctx.fail)
     if not isinstance(like, ast.Like) or like.escape is None:
-        raise sql_error("42601", "SUBSTRING … SIMILAR needs ESCAPE", position=similar.start + 1)
+        raise sql_error(SqlState.SYNTAX_ERROR, "SUBSTRING … SIMILAR needs ESCAPE", position=similar.start + 1)
     return _call(ctx, pos, "substring", like.arg, like.pattern, like.escape)
 
 

@@ -7,6 +7,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 Options = list[tuple[str, str | None]]
 
@@ -36,7 +37,9 @@ def set_cluster_setting(
     ctx: ParseContext, pos: int, local: bool | None, name: str, _to: None, value: str | None
 ) -> SetClusterSetting:
     if local is not None:
-        raise sql_error("42601", "a cluster setting is not set for a session or a transaction", position=pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "a cluster setting is not set for a session or a transaction", position=pos
+        )
     return SetClusterSetting(name, value, pos=pos)
 
 

@@ -9,6 +9,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.copyoptions import CopySetting, copy_options
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 
 def copy_table(
@@ -24,7 +25,7 @@ def copy_table(
     where: ast.Expr | None,
 ) -> ast.Copy:
     if where is not None and direction == "TO":
-        raise sql_error("42601", "WHERE clause not allowed with COPY TO", position=where.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "WHERE clause not allowed with COPY TO", position=where.pos)
     early: list[CopySetting] = [("format", "binary", pos)] if binary else []
     if delimiter is not None:
         early.append(("delimiter", delimiter, pos))

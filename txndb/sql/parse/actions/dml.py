@@ -9,6 +9,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 Place = Callable[[ast.Expr], ast.Expr]
 """Applies a subscript, a slice or a field to the target of an assignment."""
@@ -107,7 +108,7 @@ def conflict_update(
 ) -> ast.OnConflict:
     if target is None:
         raise sql_error(
-            "42601",
+            SqlState.SYNTAX_ERROR,
             "ON CONFLICT DO UPDATE requires inference specification or constraint name",
             hint="For example, ON CONFLICT (column_name).",
             position=pos,
@@ -172,10 +173,10 @@ def assign_element(
 def assign_many(ctx: ParseContext, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
     if isinstance(value, ast.RowExpr) and len(value.items) != len(columns):
         message = "number of columns does not match number of values"
-        raise sql_error("42601", message, position=value.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, position=value.pos)
     if not isinstance(value, ast.RowExpr | ast.ScalarSubquery):
         raise sql_error(
-            "0A000",
+            SqlState.FEATURE_NOT_SUPPORTED,
             "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression",
             position=value.pos,
         )

@@ -9,6 +9,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 index_column = NodeBuilder(ast.ColumnRef, "parts")
 reindex = NodeBuilder(ast.Reindex, "kind concurrently name")
@@ -55,9 +56,11 @@ def operator_class(ctx: ParseContext, pos: int, name: list[str], options: Any) -
     """Validate the parameters of an operator class. There is only the signature length of GiST."""
     for option in options or ():
         if option.name != "siglen" or not name[-1].startswith(("gist_", "tsvector_")):
-            raise sql_error("22023", f'unrecognized parameter "{option.name}"')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized parameter "{option.name}"')
         if not re.fullmatch("[0-9]{1,4}", option.value or "") or not 1 <= int(option.value) <= 2024:
-            raise sql_error("22023", f'value {option.value} out of bounds for option "siglen"')
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'value {option.value} out of bounds for option "siglen"'
+            )
     return name
 
 

@@ -11,6 +11,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 
 class Using(NamedTuple):
@@ -93,7 +94,7 @@ def table_query(
         what = "VALUES" if isinstance(query.body, ast.Values) else "subquery"
         example = "VALUES ..." if what == "VALUES" else "SELECT ..."
         hint = f"For example, FROM ({example}) [AS] foo."
-        raise sql_error("42601", f"{what} in FROM must have an alias", hint=hint, position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, f"{what} in FROM must have an alias", hint=hint, position=pos)
     return ast.SubqueryRef(query, alias, lateral is not None, pos=pos)
 
 

@@ -8,6 +8,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 _TRUE: Final = frozenset(("true", "on", "1", "yes"))
 _FALSE: Final = frozenset(("false", "off", "0", "no"))
@@ -54,7 +55,7 @@ def _boolean(option: ast.UtilityOption) -> bool:
         return True
     if option.value.lower() in _FALSE:
         return False
-    raise sql_error("42601", f"{option.name} requires a Boolean value")
+    raise sql_error(SqlState.SYNTAX_ERROR, f"{option.name} requires a Boolean value")
 
 
 def _analyze(word: Token) -> str:

@@ -11,6 +11,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 create_enum = NodeBuilder(ast.CreateEnum, "name labels", labels=())
 rename_enum_value = NodeBuilder(ast.AlterEnum, "name old value")
@@ -64,7 +65,7 @@ def create_extension(
     given: dict[str, str] = {}
     for word, value, at in options or ():
         if word in given:
-            raise sql_error("42601", "conflicting or redundant options", position=at)
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=at)
         given[word] = value
     return ast.CreateExtension(
         name.value, bool(if_not_exists), given.get("SCHEMA"), given.get("VERSION"), pos=pos
@@ -106,7 +107,7 @@ def sequence_definition(ctx: ParseContext, pos: int, options: list[dict[str, Any
     merged: dict[str, Any] = {}
     for option in options:
         if option.keys() & merged.keys():
-            raise sql_error("42601", "conflicting or redundant options", position=option["pos"])
+            raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=option["pos"])
         merged |= {name: value for name, value in option.items() if name != "pos"}
     return ast.SequenceOptions(**merged, pos=pos)
 
@@ -114,7 +115,11 @@ def sequence_definition(ctx: ParseContext, pos: int, options: list[dict[str, Any
 def whole_number(ctx: ParseContext, pos: int, token: Token) -> int:
     value = int(token.value)
     if value >= 2**63:
-        raise sql_error("22003", f'value "{token.value}" is out of range for type bigint', position=pos)
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE,
+            f'value "{token.value}" is out of range for type bigint',
+            position=pos,
+        )
     return value
 
 
@@ -174,7 +179,10 @@ def drop(
     if concurrently and kind != "INDEX":
         raise ctx.fail(names[0].pos)
     if concurrently and (cascade or len(names) > 1):
-        raise sql_error("0A000", "DROP INDEX CONCURRENTLY does not support CASCADE or multiple indexes")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "DROP INDEX CONCURRENTLY does not support CASCADE or multiple indexes",
+        )
     return ast.Drop(
         kind, tuple(names), bool(if_exists), bool(cascade), bool(concurrently), bool(force), pos=pos
     )

@@ -9,6 +9,7 @@ from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.precedence import Infix, Item, Postfix, Prefix
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 
 def expr(ctx: ParseContext, pos: int, items: list[Item]) -> ast.Expr:
@@ -60,7 +61,9 @@ def prefix(ctx: ParseContext, pos: int, op: Token) -> Prefix:
 
 def prefix_operator(ctx: ParseContext, pos: int, op: Infix) -> Prefix:
     if op.schema:
-        raise sql_error("42883", f"operator does not exist: {op.schema}.{op.op}", position=op.pos)
+        raise sql_error(
+            SqlState.UNDEFINED_FUNCTION, f"operator does not exist: {op.schema}.{op.op}", position=op.pos
+        )
     return Prefix(op.op, precedence.OPERATOR, pos)
 
 

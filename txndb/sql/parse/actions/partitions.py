@@ -12,6 +12,7 @@ from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupport
 from txndb.sql.parse.actions.tables import TableOption, column_def, create_table
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 values_default = NodeBuilder(ForValues, strategy="")
 values_list = NodeBuilder(ForValues, "values", strategy="list")
@@ -70,7 +71,9 @@ def hash_option(ctx: ParseContext, pos: int, name: str, number: Token) -> tuple[
 
 def values_hash(ctx: ParseContext, pos: int, options: list[tuple[str, int]]) -> ForValues:
     if sorted(name for name, _ in options) != ["modulus", "remainder"]:
-        raise sql_error("42601", "a hash partition needs one MODULUS and one REMAINDER", position=pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "a hash partition needs one MODULUS and one REMAINDER", position=pos
+        )
     said = dict(options)
     return ForValues("hash", (), (), said["modulus"], said["remainder"], pos=pos)
 

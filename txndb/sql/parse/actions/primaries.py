@@ -12,6 +12,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.typenames import plain_type, type_interval_fields, type_interval_precision
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 NUMERIC_EXPONENT_MAX: Final = 131_071
 
@@ -33,7 +34,7 @@ def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     except InvalidOperation:  # The exponent alone has too many digits.
         value = None
     if value is None or value.adjusted() > NUMERIC_EXPONENT_MAX or int(value.as_tuple().exponent) < -16_383:
-        raise sql_error("22003", "value overflows numeric format", position=pos)
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format", position=pos)
     return ast.Literal("numeric", value, pos=pos)
 
 

@@ -11,6 +11,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 
 class Tail(NamedTuple):
@@ -58,7 +59,9 @@ def query_with_tail(
         if clause == "ORDER" and seen:
             raise ctx.fail(tail.pos)
         if clause in seen and clause != "LOCK":
-            raise sql_error("42601", f"multiple {clause} clauses not allowed", position=tail.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f"multiple {clause} clauses not allowed", position=tail.pos
+            )
         seen.append(clause)
         if clause == "ORDER":
             order_by = tail.value
@@ -69,7 +72,7 @@ def query_with_tail(
         else:
             locking.append(tail.value)
     if with_ties and not order_by:
-        raise sql_error("42601", "WITH TIES cannot be specified without ORDER BY clause")
+        raise sql_error(SqlState.SYNTAX_ERROR, "WITH TIES cannot be specified without ORDER BY clause")
     ctes = tuple(with_ or ())
     return ast.Query(body, ctes, order_by, limit, offset, with_ties, tuple(locking), pos=pos)
 
@@ -153,7 +156,9 @@ def sort_key(ctx: ParseContext, pos: int, expr: ast.Expr, descending: bool | Non
 
 def sort_using(ctx: ParseContext, pos: int, op: Token) -> bool:
     if op.value not in ("<", ">"):
-        raise sql_error("42809", f"operator {op.value} is not a valid ordering operator", position=pos)
+        raise sql_error(
+            SqlState.WRONG_OBJECT_TYPE, f"operator {op.value} is not a valid ordering operator", position=pos
+        )
     return op.value == ">"
 
 
@@ -210,7 +215,7 @@ def values(ctx: ParseContext, pos: int, rows: list[Row]) -> ast.Values:
     for row in rows:
         if len(row) != width:
             where = row[0].pos
-            raise sql_error("42601", "VALUES lists must all be the same length", position=where)
+            raise sql_error(SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length", position=where)
     return ast.Values(tuple(tuple(row) for row in rows), pos=pos)
 
 

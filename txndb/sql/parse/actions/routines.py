@@ -25,6 +25,7 @@ from txndb.sql.parse.routinetree import (
     TypeOfColumn,
 )
 from txndb.sql.parse.tokens import Token, split_statements
+from txndb.sqlstate import SqlState
 
 _MODES: Final = {"IN": "i", "OUT": "o", "INOUT": "b", "VARIADIC": "v"}
 _Type = ast.TypeName | TypeOfColumn
@@ -63,11 +64,11 @@ def create_routine(
         raise ctx.fail(None)
     if body is not None:
         if any(option.name == "body" for option in options):
-            raise sql_error("42P13", "duplicate function body specified")
+            raise sql_error(SqlState.INVALID_FUNCTION_DEFINITION, "duplicate function body specified")
         options = [*options, RoutineOption("body", body)]
     type_, is_set, columns = returns or _Returns()
     if columns and any(formal.mode in "ob" for formal in formals):
-        raise sql_error("42601", "OUT and INOUT arguments aren't allowed in TABLE functions")
+        raise sql_error(SqlState.SYNTAX_ERROR, "OUT and INOUT arguments aren't allowed in TABLE functions")
     return CreateRoutine(
         kind, name, formals + columns, type_, is_set, tuple(options), bool(or_replace), pos=pos
     )
@@ -103,7 +104,9 @@ def _body(ctx: ParseContext, text: Token) -> Body:
 
 def routine_body(ctx: ParseContext, pos: int, text: Token, symbol: Token | None) -> RoutineOption:
     if symbol is not None:
-        raise sql_error("0A000", "functions in a C library are not supported", position=pos)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "functions in a C library are not supported", position=pos
+        )
     return RoutineOption("body", _body(ctx, text), pos=pos)
 
 
@@ -147,7 +150,9 @@ def alter_routine(
 ) -> AlterRoutine:
     for option in options:
         if option.name in ("body", "language"):
-            raise sql_error("42601", f"ALTER cannot change the {option.name}", position=option.pos)
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f"ALTER cannot change the {option.name}", position=option.pos
+            )
     return AlterRoutine(kind, which, tuple(options), pos=pos)
 
 

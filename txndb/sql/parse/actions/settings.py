@@ -10,6 +10,7 @@ from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupport
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.tokens import Token
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
+from txndb.sqlstate import SqlState
 
 reset_parameter = NodeBuilder(ast.ResetParameter, "name")
 reset_time_zone = NodeBuilder(ast.ResetParameter, name="timezone")
@@ -49,7 +50,9 @@ def zone_interval(ctx: ParseContext, pos: int, text: Token, fields: tuple[str, A
     """Return the interval as a number of hours east. Its text would be read as a POSIX zone, which counts west."""
     span = parse_interval(text.value, fields_typmod(fields[0]) if fields else -1)
     if span.months or span.days:
-        raise sql_error("22023", f'invalid value for parameter "TimeZone": "{text.value}"')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "TimeZone": "{text.value}"'
+        )
     return f"{span.microseconds / 3_600_000_000:f}"
 
 

@@ -13,6 +13,7 @@ from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.partitiontree import PartitionBy
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 _LIKE_PARTS: Final = keywords.words(
     "COMMENTS COMPRESSION CONSTRAINTS DEFAULTS GENERATED IDENTITY INDEXES STATISTICS STORAGE"
@@ -71,10 +72,12 @@ def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
     """Return when a constraint with these attributes is checked. Raise 42601 if they contradict each other."""
     names = {attribute.name for attribute in attributes}
     if names >= {"DEFERRABLE", "NOT DEFERRABLE"} or names >= {"DEFERRED", "IMMEDIATE"}:
-        raise sql_error("42601", "conflicting constraint properties", position=attributes[-1].pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "conflicting constraint properties", position=attributes[-1].pos
+        )
     if names >= {"DEFERRED", "NOT DEFERRABLE"}:
         message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE"
-        raise sql_error("42601", message, position=attributes[-1].pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, message, position=attributes[-1].pos)
     return "DEFERRED" if "DEFERRED" in names else "IMMEDIATE" if "DEFERRABLE" in names else ""
 
 
@@ -89,7 +92,7 @@ def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) ->
             message = (
                 f"{kind} constraints cannot be marked {attribute.name.replace('DEFERRED', 'DEFERRABLE')}"
             )
-            raise sql_error("0A000", message)
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
         if hasattr(constraint, field):
             changes[field] = False if field == "valid" else deferral
     return msgspec.structs.replace(constraint, **changes) if changes else constraint
@@ -106,7 +109,7 @@ def _constraints(items: list[Any]) -> tuple[ast.Constraint, ...]:
         elif isinstance(item, Attribute):
             if not made or not hasattr(made[-1], "deferral"):
                 name = item.name if "DEFERRABLE" in item.name else f"INITIALLY {item.name}"
-                raise sql_error("42601", f"misplaced {name} clause", position=item.pos)
+                raise sql_error(SqlState.SYNTAX_ERROR, f"misplaced {name} clause", position=item.pos)
             given[-1].append(item)
     return tuple(map(_with_attributes, made, given))
 
@@ -169,7 +172,9 @@ def create_domain(
     ctx: ParseContext, pos: int, name: ast.Name, type_: ast.TypeName, items: list[Any] | None
 ) -> ast.CreateDomain:
     if any(isinstance(one, Attribute) for one in items or ()):
-        raise sql_error("0A000", "specifying constraint deferrability not supported for domains")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "specifying constraint deferrability not supported for domains"
+        )
     constraints = tuple(one for one in items or () if isinstance(one, ast.Constraint))
     return ast.CreateDomain(name, type_, constraints, _collation(items or []), pos=pos)
 
@@ -238,7 +243,9 @@ def storage_parameter(
 def _collation(items: list[Any]) -> ast.Name | None:
     collations = [i.name for i in items if isinstance(i, Collation)]
     if len(collations) > 1:
-        raise sql_error("42601", "multiple COLLATE clauses not allowed", position=collations[1].pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "multiple COLLATE clauses not allowed", position=collations[1].pos
+        )
     return collations[0] if collations else None
 
 
@@ -279,13 +286,15 @@ def foreign_key(
 ) -> ast.Constraint:
     chosen = dict(actions or ())
     if len(chosen) < len(actions or ()):
-        raise sql_error("42601", "ON DELETE or ON UPDATE is there twice", position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "ON DELETE or ON UPDATE is there twice", position=pos)
     deleted, updated = chosen.get("DELETE"), chosen.get("UPDATE")
     if updated is not None and updated.columns:
         message = f"a column list with {updated.name} is only supported for ON DELETE actions"
-        raise sql_error("0A000", message, position=updated.pos)
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=updated.pos)
     if match is not None and match.name == "PARTIAL":
-        raise sql_error("0A000", "MATCH PARTIAL not yet implemented", position=match.pos)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "MATCH PARTIAL not yet implemented", position=match.pos
+        )
     return ast.ForeignKey(
         None,
         tuple(columns),
@@ -325,7 +334,9 @@ def identity(
 
 def generated(ctx: ParseContext, pos: int, always: bool, expr: ast.Expr) -> ast.Constraint:
     if not always:
-        raise sql_error("42601", "for a generated column, GENERATED ALWAYS must be specified", position=pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "for a generated column, GENERATED ALWAYS must be specified", position=pos
+        )
     return ast.Generated(None, True, expr, pos=pos)
 
 

@@ -17,6 +17,7 @@ from txndb.sql.parse.routinetree import (
     EnableTrigger,
 )
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 _STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}
 
@@ -39,7 +40,7 @@ def trigger_head(
 ) -> Callable[..., CreateTrigger]:
     columns = dict(events)
     if len(columns) < len(events):
-        raise sql_error("42601", "duplicate trigger events specified", position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "duplicate trigger events specified", position=pos)
     return partial(
         CreateTrigger,
         name=name,
@@ -64,7 +65,7 @@ def trigger_event(
 
 def transition(ctx: ParseContext, pos: int, side: str, name: str) -> tuple[str, str]:
     if side not in ("old", "new"):
-        raise sql_error("42601", f'syntax error at or near "{side}"', position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, f'syntax error at or near "{side}"', position=pos)
     return side, name
 
 
@@ -94,9 +95,13 @@ def create_trigger(
         pos=pos,
     )
     if attributes and not made.constraint:
-        raise sql_error("42601", "only constraint triggers can be deferred", position=attributes[0].pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "only constraint triggers can be deferred", position=attributes[0].pos
+        )
     if made.constraint and (made.timing != "AFTER" or not for_each_row or transitions):
-        raise sql_error("42601", "a constraint trigger fires AFTER and FOR EACH ROW", position=pos)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, "a constraint trigger fires AFTER and FOR EACH ROW", position=pos
+        )
     return made
 
 

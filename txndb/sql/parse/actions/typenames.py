@@ -10,6 +10,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.words import constant_integer
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 _CANONICAL: Final = {
     "int": "int4",
@@ -61,10 +62,12 @@ def _float(ctx: ParseContext, pos: int, modifiers: Sequence[ast.Expr]) -> ast.Ty
         return ast.TypeName(("float8",), pos=pos)
     bits = modifiers[0].value if isinstance(modifiers[0], ast.Literal) else None
     if not isinstance(bits, int) or len(modifiers) > 1:
-        raise sql_error("42601", "invalid type modifier for type float", position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "invalid type modifier for type float", position=pos)
     if not 1 <= bits <= 53:
         limit = "at least 1 bit" if bits < 1 else "less than 54 bits"
-        raise sql_error("22023", f"precision for type float must be {limit}", position=pos)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"precision for type float must be {limit}", position=pos
+        )
     return ast.TypeName(("float4" if bits <= 24 else "float8",), pos=pos)
 
 
@@ -106,7 +109,9 @@ def interval_two(
 def _fields(ctx: ParseContext, fields: str, last: Token, precision: Token | None) -> tuple[str, Any]:
     """The fields of an INTERVAL, and the precision of its seconds."""
     if fields not in INTERVAL_FIELDS or (precision is not None and last.value != "second"):
-        raise sql_error("42601", f'syntax error at or near "{last.value}"', position=last.start + 1)
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, f'syntax error at or near "{last.value}"', position=last.start + 1
+        )
     return fields, precision
 
 

@@ -9,6 +9,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
+from txndb.sqlstate import SqlState
 
 
 def list_first(ctx: ParseContext, pos: int, item: Any) -> list[Any]:
@@ -56,7 +57,7 @@ def pair(ctx: ParseContext, pos: int, first: Any, second: Any) -> tuple[Any, Any
 def integer_value(ctx: ParseContext, pos: int, item: Token) -> int:
     value = int(item.value) if len(item.value) <= 19 else 2**63
     if value >= 2**31:
-        raise sql_error("22003", "integer out of range", position=pos)
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "integer out of range", position=pos)
     return value
 
 
@@ -79,7 +80,9 @@ def none(ctx: ParseContext, pos: int, *_ignored: object) -> None:
 def qname(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Name:
     if len(parts) > 3:
         raise sql_error(
-            "42601", f"improper qualified name (too many dotted names): {'.'.join(parts)}", position=pos
+            SqlState.SYNTAX_ERROR,
+            f"improper qualified name (too many dotted names): {'.'.join(parts)}",
+            position=pos,
         )
     return ast.Name(tuple(parts), pos=pos)
 

@@ -7,6 +7,7 @@ from functools import cache
 from pathlib import Path
 
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 
 @cache
@@ -26,5 +27,5 @@ def codes_of(condition: str) -> list[str]:
     """Return the SQLSTATEs of a condition name, or the argument if it is a SQLSTATE. Raise 42704 if it is unknown."""
     found = [condition] if is_sqlstate(condition) else _codes().get(condition)
     if found is None:
-        raise sql_error("42704", f'unrecognized exception condition "{condition}"')
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized exception condition "{condition}"')
     return found

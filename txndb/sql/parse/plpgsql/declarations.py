@@ -10,6 +10,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
 from txndb.sql.parse.routinetree import TypeOfColumn
+from txndb.sqlstate import SqlState
 
 _REFCURSOR: Final = ast.TypeName(("refcursor",))
 
@@ -29,7 +30,7 @@ def read_declarations(r: TokenStream, label: str) -> tuple[int, ...]:
             r.expect("for")
             other = r.dotted_name()
             if other not in r.slots:
-                raise r.error(f'variable "{".".join(other)}" does not exist', "42704", -1)
+                raise r.error(f'variable "{".".join(other)}" does not exist', SqlState.UNDEFINED_OBJECT, -1)
             r.slots[name,] = r.slots[label, name] = r.slots[other]
         else:
             read = _bound_cursor if r.word() in ("no", "scroll", "cursor") else _variable
@@ -48,7 +49,9 @@ def _variable(r: TokenStream, name: str) -> pl.Variable:
     default = r.expression(";") if r.take(":=", "=", "default") else None
     if not_null and default is None:
         raise r.error(
-            f'variable "{name}" must have a default value, since it\'s declared NOT NULL', "22004", -2
+            f'variable "{name}" must have a default value, since it\'s declared NOT NULL',
+            SqlState.NULL_VALUE_NOT_ALLOWED,
+            -2,
         )
     return replace(made, constant=constant, not_null=not_null, default=default, collation=collation)
 
@@ -135,7 +138,7 @@ def read_fetch(r: TokenStream) -> pl.Fetch:
     if not moves:
         r.expect("into")
         if count != 1 and direction not in ("absolute", "relative"):
-            raise r.error("FETCH statement cannot return multiple rows", "0A000")
+            raise r.error("FETCH statement cannot return multiple rows", SqlState.FEATURE_NOT_SUPPORTED)
     return pl.Fetch(slot, direction.upper() or "FORWARD", count, () if moves else r.read_list(r.place))
 
 

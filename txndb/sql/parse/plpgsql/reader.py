@@ -17,6 +17,7 @@ from txndb.sql.parse import ast, parse_one
 from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
+from txndb.sqlstate import SqlState
 
 _DEPTHS: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
 
@@ -74,7 +75,7 @@ class TokenStream:
         self.at += 1
         return self.token(-1).value
 
-    def error(self, message: str = "", code: str = "42601", ahead: int = 0) -> SqlError:
+    def error(self, message: str = "", code: str = SqlState.SYNTAX_ERROR, ahead: int = 0) -> SqlError:
         token = self.token(ahead)
         return (
             sql_error(code, message, position=token.start + 1) if message else syntax_error(self.text, token)
@@ -161,7 +162,11 @@ class TokenStream:
         if found is None:
             raise self.error(f'"{".".join(parts)}" is not a known variable', ahead=first - self.at)
         if assigned and (variable := self.variables[found[0]]).constant:
-            raise self.error(f'variable "{variable.name}" is declared CONSTANT', "22005", first - self.at)
+            raise self.error(
+                f'variable "{variable.name}" is declared CONSTANT',
+                SqlState.ERROR_IN_ASSIGNMENT,
+                first - self.at,
+            )
         return found
 
     def place(self) -> pl.Place:
@@ -182,7 +187,7 @@ def first_target(sql: pl.Sql) -> ast.Expr:
         or not isinstance(sql.node.body, ast.Select)
         or not sql.node.body.targets
     ):
-        raise sql_error("42601", f'"{sql.text}" is not an expression')
+        raise sql_error(SqlState.SYNTAX_ERROR, f'"{sql.text}" is not an expression')
     return sql.node.body.targets[0].expr
 
 

@@ -15,6 +15,7 @@ from txndb.sql.parse.plpgsql.conditions import codes_of, is_sqlstate
 from txndb.sql.parse.plpgsql.declarations import read_close, read_fetch, read_open
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
 from txndb.sql.parse.routinetree import WithPart
+from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = words("errcode message detail hint column constraint datatype table schema")
 _CURRENT: Final = words("row_count pg_context")
@@ -102,7 +103,7 @@ def _raise(r: TokenStream) -> pl.Step:
         made.values = r.read_list(lambda: r.expression(",", "using", ";")) if r.take(",") else ()
         if len(made.values) != len(pieces) - 1:
             how = "few" if len(made.values) < len(pieces) else "many"
-            raise sql_error("42601", f"too {how} parameters specified for RAISE")
+            raise sql_error(SqlState.SYNTAX_ERROR, f"too {how} parameters specified for RAISE")
     elif r.word() != "using":
         made.condition = read_condition(r)
         codes_of(made.condition)

@@ -16,6 +16,7 @@ from txndb.sql.parse.plpgsql.conditions import codes_of
 from txndb.sql.parse.plpgsql.declarations import read_declarations, read_open, read_query
 from txndb.sql.parse.plpgsql.reader import TokenStream
 from txndb.sql.parse.plpgsql.simple import SIMPLE_STATEMENTS, read_assignment, read_condition, read_sql
+from txndb.sqlstate import SqlState
 
 _ENDS: Final = ("end", "else", "elsif", "elseif", "when", "exception")
 _OPERAND: Final = " case"
@@ -224,10 +225,10 @@ class _Statements:
         r, returns = self.r, self._returns
         more = "" if (r.word(),) in r.slots and not returns.is_set else r.take("next", "query").upper()
         if more and not returns.is_set:
-            raise r.error(f"cannot use RETURN {more} in a non-SETOF function", "42804", -2)
+            raise r.error(f"cannot use RETURN {more} in a non-SETOF function", SqlState.DATATYPE_MISMATCH, -2)
         if more == "QUERY":
             return pl.ReturnQuery(read_query(r, ";"), title="RETURN QUERY")
         value = r.expression(";") if returns.value and (more or not returns.is_set) else None
         if r.word() != ";":
-            raise r.error("RETURN cannot have a parameter in this function", "42804")
+            raise r.error("RETURN cannot have a parameter in this function", SqlState.DATATYPE_MISMATCH)
         return pl.ReturnNext(value, title="RETURN NEXT") if more else pl.Return(value)

@@ -19,6 +19,7 @@ from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_er
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
+from txndb.sqlstate import SqlState
 
 LOOK_AGAIN_S: Final = 1.0
 """How often a waiter polls for what no notification reports: a dead holder or a deadlock."""
@@ -106,7 +107,9 @@ class AdvisoryLocks:
         held = call.name, call.shared
         if held not in self._session and held not in self._transaction:
             if len(self._session) + len(self._transaction) >= HELD_MAX:
-                raise sql_error("53200", f"a session may hold at most {HELD_MAX} advisory locks")
+                raise sql_error(
+                    SqlState.OUT_OF_MEMORY, f"a session may hold at most {HELD_MAX} advisory locks"
+                )
             if not await self._try_store(call, self._lock_wait_us()):
                 return False
         if call.of_transaction:
@@ -168,7 +171,7 @@ class AdvisoryLocks:
                         await waiter.free.wait()
                 except TimeoutError:
                     if await table.is_deadlock_victim(holder.session, in_the_way):
-                        raise sql_error("40P01", "deadlock detected") from None
+                        raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected") from None
                 txn = self._info.running.txn if self._info.running is not None else None
                 if txn is not None:
                     await txn.check()
@@ -248,7 +251,7 @@ class AdvisoryLocks:
         """Terminate the session if its lease has expired, because other sessions may now hold its locks."""
         if self.advisory_lease is not None and self._table.is_over(self.advisory_lease):
             raise SessionTimeoutError(
-                "57P01",
+                SqlState.ADMIN_SHUTDOWN,
                 "terminating connection: its advisory locks were lost",
                 detail="Its node could not reach the cluster for too long.",
             )

@@ -18,6 +18,7 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
+from txndb.sqlstate import SqlState
 
 
 def as_of_timestamp(
@@ -39,7 +40,7 @@ def as_of_timestamp(
             at_us //= 1000  # nanoseconds
         return _checked(at_us, now_us, node)
     if not isinstance(value, str):
-        raise sql_error("42601", "AS OF SYSTEM TIME needs a constant", position=node.pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME needs a constant", position=node.pos)
     text = value.strip()
     if text[:1] in ("-", "+"):
         interval = types.parse_text(lookup_type("interval"), text, env)
@@ -106,15 +107,23 @@ def _oldest_allowed(
     value = _constant(node.args[0], params)
     span = types.parse_text(INTERVAL, value, env) if isinstance(value, str) else value
     if not isinstance(span, Interval) or sort_key(span) <= 0:
-        raise sql_error("22023", "with_max_staleness needs a positive interval", position=node.pos)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            "with_max_staleness needs a positive interval",
+            position=node.pos,
+        )
     return make_timestamp(max(1, trusted_now_us(services) - sort_key(span)))
 
 
 def _checked(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
     if at_us > now_us:
-        raise sql_error("22023", "AS OF SYSTEM TIME: cannot read the future", position=node.pos)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: cannot read the future", position=node.pos
+        )
     if at_us <= 0:
-        raise sql_error("22023", "AS OF SYSTEM TIME: the time is out of range", position=node.pos)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: the time is out of range", position=node.pos
+        )
     return make_timestamp(at_us)
 
 
@@ -124,7 +133,9 @@ def _constant(node: ast.Expr, params: Sequence[Any]) -> Any:
             return node.value
         case ast.Param():
             if node.index > len(params):
-                raise sql_error("42P02", f"there is no parameter ${node.index}", position=node.pos)
+                raise sql_error(
+                    SqlState.UNDEFINED_PARAMETER, f"there is no parameter ${node.index}", position=node.pos
+                )
             return params[node.index - 1]
         case ast.Cast():
             return _constant(node.arg, params)

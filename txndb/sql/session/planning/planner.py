@@ -29,6 +29,7 @@ from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import PLAN_TEXT_LIGHT
 from txndb.sql.types.core import names_objects
+from txndb.sqlstate import SqlState
 
 
 def must_fit(columns: tuple[ColumnInfo, ...] | None, described: tuple[ColumnInfo, ...] | None) -> None:
@@ -37,7 +38,7 @@ def must_fit(columns: tuple[ColumnInfo, ...] | None, described: tuple[ColumnInfo
     if columns != described and [(c.name, c.type_oid, c.typmod) for c in columns or ()] != [
         (c.name, c.type_oid, c.typmod) for c in described or ()
     ]:
-        raise sql_error("0A000", PLAN_CHANGED)
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, PLAN_CHANGED)
 
 
 def columns_of(found: Executable) -> tuple[ColumnInfo, ...] | None:
@@ -65,8 +66,8 @@ def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
     """The only statement of a source's text."""
     if len(statements) != 1:
         if not statements:
-            raise sql_error("42601", "syntax error at end of input")
-        raise sql_error("42601", "cannot insert multiple commands into a prepared statement")
+            raise sql_error(SqlState.SYNTAX_ERROR, "syntax error at end of input")
+        raise sql_error(SqlState.SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
     source.node = statements[0]
     return source.node
 

@@ -18,6 +18,7 @@ from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
+from txndb.sqlstate import SqlState
 
 _LIFTED = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 
@@ -58,7 +59,7 @@ class Source(msgspec.Struct, eq=False):
         if not self.literals:
             if len(params) < len(found.param_types):
                 raise sql_error(
-                    "08P01",
+                    SqlState.PROTOCOL_VIOLATION,
                     f"bind message supplies {len(params)} parameters, "
                     f"but the statement requires {len(found.param_types)}",
                 )

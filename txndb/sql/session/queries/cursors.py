@@ -29,6 +29,7 @@ from txndb.limits import CURSOR_ROWS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
+from txndb.sqlstate import SqlState
 
 Row = tuple[Any, ...]
 READ_AHEAD_ROWS: Final = 1000
@@ -135,7 +136,7 @@ class Cursor(msgspec.Struct, eq=False):
     def _must_scroll(self) -> None:
         if not self.scroll:
             raise sql_error(
-                "55000",
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
                 "cursor can only scan forward",
                 hint="Declare it with SCROLL option to enable backward scan.",
             )
@@ -158,7 +159,8 @@ class Cursor(msgspec.Struct, eq=False):
                 raise
             if len(self.rows) > CURSOR_ROWS_MAX:
                 raise sql_error(
-                    "54000", f"a cursor would hold more than {CURSOR_ROWS_MAX} rows at once in memory"
+                    SqlState.PROGRAM_LIMIT_EXCEEDED,
+                    f"a cursor would hold more than {CURSOR_ROWS_MAX} rows at once in memory",
                 )
 
     async def materialize(self) -> None:
@@ -188,7 +190,7 @@ def must_be_supported(node: ast.DeclareCursor) -> None:
     if node.hold and node.query.locking:
         strength = node.query.locking[0].strength
         raise sql_error(
-            "0A000",
+            SqlState.FEATURE_NOT_SUPPORTED,
             f"DECLARE CURSOR WITH HOLD ... FOR {strength} is not supported",
             detail="Holdable cursors must be READ ONLY.",
         )
@@ -198,9 +200,9 @@ def find(cursors: dict[str, Cursor], name: str) -> Cursor:
     """Return a cursor by name. Raise 34000 if there is none, and 55000 if its query failed."""
     found = cursors.get(name)
     if found is None:
-        raise sql_error("34000", f'cursor "{name}" does not exist')
+        raise sql_error(SqlState.INVALID_CURSOR_NAME, f'cursor "{name}" does not exist')
     if found.broken:
-        raise sql_error("55000", f'portal "{name}" cannot be run')
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{name}" cannot be run')
     return found
 
 
@@ -210,7 +212,9 @@ async def run_fetch(cursors: dict[str, Cursor], node: ast.FetchCursor) -> Result
     try:
         rows = await cursor.fetch(node)
     except TxndbError as error:
-        cursor.broken = not (isinstance(error, SqlError) and error.code == "55000")
+        cursor.broken = not (
+            isinstance(error, SqlError) and error.code == SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE
+        )
         raise
     if node.move:
         return Result(f"MOVE {len(rows)}")
@@ -228,5 +232,5 @@ async def close(cursors: dict[str, Cursor], name: str) -> None:
     """Close one cursor."""
     found = cursors.pop(name, None)
     if found is None:
-        raise sql_error("34000", f'cursor "{name}" does not exist')
+        raise sql_error(SqlState.INVALID_CURSOR_NAME, f'cursor "{name}" does not exist')
     await found.close()

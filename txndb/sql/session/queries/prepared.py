@@ -9,6 +9,7 @@ from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.planning.source import Source
 from txndb.sql.types.core import SqlType
+from txndb.sqlstate import SqlState
 
 
 class PreparedStatement:
@@ -62,7 +63,9 @@ class PreparedStatements:
     def deallocate(self, name: str) -> None:
         """Deallocate one statement, or raise 26000 if there is none."""
         if self.by_statement.pop(name, None) is None and self.by_message.pop(name, None) is None:
-            raise sql_error("26000", f'prepared statement "{name}" does not exist')
+            raise sql_error(
+                SqlState.INVALID_SQL_STATEMENT_NAME, f'prepared statement "{name}" does not exist'
+            )
 
     def clear(self) -> None:
         """DEALLOCATE ALL."""

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.types.zones import Zone
+from txndb.sqlstate import SqlState
 
 DAY_US: Final = 86_400_000_000
 HOUR_US: Final = 3_600_000_000
@@ -102,7 +103,7 @@ def is_infinite_date(days: int) -> bool:
 
 def out_of_range(what: str = "timestamp") -> NoReturn:
     """Raise 22008 for a computed value outside its type."""
-    raise sql_error("22008", f"{what} out of range")
+    raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, f"{what} out of range")
 
 
 def checked(stamp_us: int) -> int:
@@ -211,7 +212,7 @@ def date_to_timestamp(days: int) -> int:
         return INFINITY if days > 0 else MINUS_INFINITY
     stamp_us = days * DAY_US
     if not TIMESTAMP_MIN <= stamp_us < TIMESTAMP_END:
-        raise sql_error("22008", "date out of range for timestamp")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "date out of range for timestamp")
     return stamp_us
 
 

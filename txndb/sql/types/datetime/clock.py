@@ -18,6 +18,7 @@ from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END
 from txndb.sql.types.datetime.parse import read_time
 from txndb.sql.types.zones import Zone, zone_by_name
+from txndb.sqlstate import SqlState
 
 _WEST_BITS: Final = 18
 _WEST_BIAS: Final = 1 << (_WEST_BITS - 1)
@@ -58,12 +59,12 @@ def format_timetz(value: int) -> str:
 
 
 def _bad(name: str) -> NoReturn:
-    raise sql_error("22P03", f"incorrect binary data format for type {name}")
+    raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, f"incorrect binary data format for type {name}")
 
 
 def _in_day(time_us: int) -> int:
     if not 0 <= time_us <= DAY_US:
-        raise sql_error("22008", "time out of range")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "time out of range")
     return time_us
 
 
@@ -87,7 +88,7 @@ def decode_timetz(data: bytes) -> int:
         _bad("time with time zone")
     time_us, west = _TIMETZ.unpack(data)
     if abs(west) >= OFFSET_SECONDS_END:
-        raise sql_error("22009", "time zone displacement out of range")
+        raise sql_error(SqlState.INVALID_TIME_ZONE_DISPLACEMENT_VALUE, "time zone displacement out of range")
     return timetz_of(_in_day(time_us), west)
 
 
@@ -193,7 +194,10 @@ def make_time(hour: int, minute: int, second: float) -> int:
     fits = hour >= 0 and 0 <= minute < 60 and 0 <= second <= 60  # no NaN, and nothing infinite
     time_us = hour * HOUR_US + minute * MINUTE_US + round(second * SECOND_US) if fits else 0
     if not fits or time_us > DAY_US:
-        raise sql_error("22008", f"time field value out of range: {hour}:{minute:02d}:{second:02g}")
+        raise sql_error(
+            SqlState.DATETIME_FIELD_OVERFLOW,
+            f"time field value out of range: {hour}:{minute:02d}:{second:02g}",
+        )
     return time_us
 
 
@@ -204,7 +208,9 @@ def at_zone(ctx: EvalContext, zone_name: str, value: int) -> int:
 
 def at_offset(span: Interval, value: int) -> int:
     if span.months or span.days:
-        raise sql_error("22023", "interval time zone must not include months or days")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "interval time zone must not include months or days"
+        )
     return _moved(value, -span.microseconds // SECOND_US)
 
 

@@ -10,6 +10,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.datetime.templates import ROMAN, Piece, pieces_of
+from txndb.sqlstate import SqlState
 
 _NUMBERS: Final = {
     **{name: ("year", len(name)) for name in ("YYYY", "YYY", "YY", "Y", "IYYY", "IYY", "IY", "I")},
@@ -45,7 +46,7 @@ _SEPARATOR: Final = re.compile(r"[\s!-/:-@\[-`{-~]", re.ASCII)
 
 
 def _refuse(message: str, detail: str = "") -> NoReturn:
-    raise sql_error("22007", message, detail=detail)
+    raise sql_error(SqlState.INVALID_DATETIME_FORMAT, message, detail=detail)
 
 
 class TemplateFields:
@@ -107,7 +108,10 @@ class TemplateFields:
         elif name in _NUMBERS:
             key, value = _NUMBERS[name][0], self._number(piece, follows)
         else:
-            raise sql_error("0A000", f'formatting field "{piece.field}" is only supported in to_char')
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                f'formatting field "{piece.field}" is only supported in to_char',
+            )
         if self.fields.get(key, 0) not in (0, value):
             _refuse(f'conflicting values for "{piece.field}" field in formatting string')
         self.fields[key], self._spare = value, 0
@@ -154,11 +158,17 @@ class TemplateFields:
         digits, self._at = found[0].replace(",", ""), found.end()
         if len(digits) > 20 or not -(2**31) <= int(digits) < 2**31:
             detail = "Value must be in the range -2147483648 to 2147483647."
-            raise sql_error("22008", f'value for "{name}" in source string is out of range', detail=detail)
+            raise sql_error(
+                SqlState.DATETIME_FIELD_OVERFLOW,
+                f'value for "{name}" in source string is out of range',
+                detail=detail,
+            )
         return digits
 
     def _overflow(self) -> NoReturn:
-        raise sql_error("22008", f'date/time field value out of range: "{self._text}"')
+        raise sql_error(
+            SqlState.DATETIME_FIELD_OVERFLOW, f'date/time field value out of range: "{self._text}"'
+        )
 
     def _year(self) -> int:
         """Return the astronomical year, in which 0 is 1 BC."""
@@ -199,7 +209,11 @@ class TemplateFields:
         if get("half") or not self._patterns.isdisjoint(("HH", "HH12")):
             if not 1 <= hour <= 12:
                 hint = "Use the 24-hour clock, or give an hour between 1 and 12."
-                raise sql_error("22007", f'hour "{hour}" is invalid for the 12-hour clock', hint=hint)
+                raise sql_error(
+                    SqlState.INVALID_DATETIME_FORMAT,
+                    f'hour "{hour}" is invalid for the 12-hour clock',
+                    hint=hint,
+                )
             hour = hour % 12 + 12 * (get("half") in (2, 4))
         if not (0 <= hour < 24 and 0 <= minute < 60 and 0 <= second < 60 and 0 <= micro < SECOND_US):
             self._overflow()
@@ -212,7 +226,10 @@ class TemplateFields:
             return None
         hours, minutes = self.fields.get("TZH", 0), self.fields.get("TZM", 0)
         if not (0 <= hours < 16 and 0 <= minutes < 60):
-            raise sql_error("22009", f'time zone displacement out of range: "{self._text}"')
+            raise sql_error(
+                SqlState.INVALID_TIME_ZONE_DISPLACEMENT_VALUE,
+                f'time zone displacement out of range: "{self._text}"',
+            )
         return (hours * 3600 + minutes * 60) * (-1 if self._west else 1)
 
 

@@ -19,6 +19,7 @@ from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END, read_offset
 from txndb.sql.types.numeric.decimals import divide
 from txndb.sql.types.zones import Zone, fixed_zone, zone_by_name
+from txndb.sqlstate import SqlState
 
 _STAMP: Final = "timestamp without time zone"
 _STAMPTZ: Final = "timestamp with time zone"
@@ -54,11 +55,15 @@ def _unit(field: str) -> str:
 
 
 def _unrecognized(field: str, type_name: str) -> NoReturn:
-    raise sql_error("22023", f'unit "{field.lower()}" not recognized for type {type_name}')
+    raise sql_error(
+        SqlState.INVALID_PARAMETER_VALUE, f'unit "{field.lower()}" not recognized for type {type_name}'
+    )
 
 
 def _unsupported(field: str, type_name: str) -> NoReturn:
-    raise sql_error("0A000", f'unit "{field.lower()}" not supported for type {type_name}')
+    raise sql_error(
+        SqlState.FEATURE_NOT_SUPPORTED, f'unit "{field.lower()}" not supported for type {type_name}'
+    )
 
 
 _FIXED_STEPS: Final = {
@@ -144,7 +149,11 @@ def date_trunc_interval(field: str, span: Interval) -> Interval:
         return Interval(interval.truncated(months, sizes[unit]), 0, 0)
     if unit == "week":
         detail = "Months usually have fractional weeks."
-        raise sql_error("0A000", f'unit "{field.lower()}" not supported for type interval', detail=detail)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f'unit "{field.lower()}" not supported for type interval',
+            detail=detail,
+        )
     if unit in _ZONE_FIELDS:
         _unsupported(field, "interval")
     _unrecognized(field, "interval")
@@ -330,7 +339,9 @@ def age_tz_until_today(ctx: EvalContext, stamp_us: int) -> Interval:
 def _interval_zone(span: Interval) -> Zone:
     if span.months or span.days:
         text = interval.format_interval(span)
-        raise sql_error("22023", f'interval time zone "{text}" must not include months or days')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'interval time zone "{text}" must not include months or days'
+        )
     return fixed_zone(span.microseconds // SECOND_US)
 
 
@@ -361,14 +372,19 @@ def make_date(year: int, month: int, day: int) -> int:
     astronomical = year + 1 if year < 0 else year
     valid = year != 0 and 1 <= month <= 12 and 1 <= day <= calendar.month_days(astronomical, month)
     if not valid:
-        raise sql_error("22008", f"date field value out of range: {year}-{month:02d}-{day:02d}")
+        raise sql_error(
+            SqlState.DATETIME_FIELD_OVERFLOW, f"date field value out of range: {year}-{month:02d}-{day:02d}"
+        )
     return calendar.checked_date(calendar.days_of(astronomical, month, day))
 
 
 def make_timestamp(year: int, month: int, day: int, hour: int, minute: int, second: float) -> int:
     days = make_date(year, month, day)
     if not (0 <= hour <= 23 and 0 <= minute <= 59 and 0 <= second <= 60):
-        raise sql_error("22008", f"time field value out of range: {hour}:{minute:02d}:{second:02g}")
+        raise sql_error(
+            SqlState.DATETIME_FIELD_OVERFLOW,
+            f"time field value out of range: {hour}:{minute:02d}:{second:02g}",
+        )
     time_us = (hour * 60 + minute) * MINUTE_US + round(second * SECOND_US)
     return calendar.checked(days * DAY_US + time_us)
 
@@ -386,7 +402,7 @@ def make_timestamptz_in(
     local = make_timestamp(year, month, day, hour, minute, second)
     east = read_offset(zone_name)  # unlike in AT TIME ZONE, a bare number is east
     if east == OFFSET_SECONDS_END or zone_name[:1].isdigit():
-        raise sql_error("22023", f'invalid numeric time zone "{zone_name}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid numeric time zone "{zone_name}"')
     return calendar.from_zone(local, zone_by_name(zone_name) if east is None else fixed_zone(east))
 
 
@@ -453,12 +469,12 @@ def make_interval(
 def from_unix_seconds(seconds: float) -> int:
     """to_timestamp(float8)."""
     if seconds != seconds:
-        raise sql_error("22008", "timestamp cannot be NaN")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp cannot be NaN")
     if seconds in (float("inf"), float("-inf")):
         return calendar.INFINITY if seconds > 0 else calendar.MINUS_INFINITY
     micros = seconds * SECOND_US  # may be infinite itself
     if not calendar.TIMESTAMP_MIN <= micros - UNIX_EPOCH_US < calendar.TIMESTAMP_END:
-        raise sql_error("22008", f'timestamp out of range: "{seconds:g}"')
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, f'timestamp out of range: "{seconds:g}"')
     return calendar.checked(round(micros) - UNIX_EPOCH_US)
 
 
@@ -467,12 +483,15 @@ def date_bin(stride: Interval, stamp_us: int, origin_us: int) -> int:
     if calendar.is_infinite(stamp_us):
         return stamp_us
     if calendar.is_infinite(origin_us):
-        raise sql_error("22008", "origin out of range")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "origin out of range")
     if stride.months:
-        raise sql_error("0A000", "timestamps cannot be binned into intervals containing months or years")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "timestamps cannot be binned into intervals containing months or years",
+        )
     width = stride.days * DAY_US + stride.microseconds
     if width <= 0:
-        raise sql_error("22008", "stride must be greater than zero")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "stride must be greater than zero")
     if max(width, abs(stamp_us - origin_us)) >= 2**63:
         interval.out_of_range()
     return calendar.checked(origin_us + (stamp_us - origin_us) // width * width)

@@ -18,6 +18,7 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone
+from txndb.sqlstate import SqlState
 
 MONTH_DAYS: Final = 30
 YEAR_MONTHS: Final = 12
@@ -30,7 +31,7 @@ _MICROSECONDS_END: Final = 2.0**63
 
 
 def out_of_range() -> NoReturn:
-    raise sql_error("22008", "interval out of range")
+    raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "interval out of range")
 
 
 def make(months: int, days: int, microseconds: int) -> Interval:
@@ -170,10 +171,12 @@ def parse_interval(text: str, typmod: int = -1) -> Interval:
             raise ValueError(text)
         parts = _parse_iso(body) if body[:1] in ("P", "p") else _parse_words(body, typmod)
     except (KeyError, ValueError):
-        raise sql_error("22007", f'invalid input syntax for type interval: "{text}"') from None
+        raise sql_error(
+            SqlState.INVALID_DATETIME_FORMAT, f'invalid input syntax for type interval: "{text}"'
+        ) from None
     fits = _INT32_MIN <= parts.months <= _INT32_MAX and _INT32_MIN <= parts.days <= _INT32_MAX
     if not (fits and _INT64_MIN <= parts.microseconds <= _INT64_MAX):
-        raise sql_error("22015", f'interval field value out of range: "{text}"')
+        raise sql_error(SqlState.INTERVAL_FIELD_OVERFLOW, f'interval field value out of range: "{text}"')
     return apply_interval_typmod(Interval(parts.months, parts.days, parts.microseconds), typmod)
 
 
@@ -230,7 +233,7 @@ def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> Non
     if kind == "yearmonth":
         years, months = body.split("-")
         if int(months) >= YEAR_MONTHS:
-            raise sql_error("22015", f'interval field value out of range: "{token}"')
+            raise sql_error(SqlState.INTERVAL_FIELD_OVERFLOW, f'interval field value out of range: "{token}"')
         parts.claim("mon")
         total = int(years) * YEAR_MONTHS + int(months)
         parts.months += -total if negative else total
@@ -241,7 +244,7 @@ def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> Non
     hour, minute, *rest = body.split(":")
     second = rest[0] if rest else "0"
     if int(minute) > 59 or Decimal(second) >= 60:
-        raise sql_error("22015", f'interval field value out of range: "{token}"')
+        raise sql_error(SqlState.INTERVAL_FIELD_OVERFLOW, f'interval field value out of range: "{token}"')
     micros = int(hour) * HOUR_US + int(minute) * MINUTE_US + _rounded(Decimal(second) * SECOND_US)
     parts.microseconds += -micros if negative else micros
 
@@ -344,7 +347,7 @@ def scale(value: Interval, factor: float) -> Interval:
 def divide(value: Interval, divisor: float) -> Interval:
     """interval / float8; 22012 for zero."""
     if divisor == 0:
-        raise sql_error("22012", "division by zero")
+        raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")
     return _cascaded(value.months / divisor, value.days / divisor, value.microseconds / divisor)
 
 
@@ -401,7 +404,7 @@ def add_to_timestamptz(stamp_us: int, span: Interval, zone: Zone) -> int:
 def between(a_us: int, b_us: int) -> Interval:
     """timestamp - timestamp: whole days and the rest."""
     if calendar.is_infinite(a_us) or calendar.is_infinite(b_us):
-        raise sql_error("22008", "cannot subtract infinite timestamps")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "cannot subtract infinite timestamps")
     return justify_hours(Interval(0, 0, a_us - b_us))
 
 
@@ -447,7 +450,7 @@ def justify_interval(value: Interval) -> Interval:
 def age(a_us: int, b_us: int) -> Interval:
     """age(a, b): the difference in calendar years, months, days and time of two wall-clock values."""
     if calendar.is_infinite(a_us) or calendar.is_infinite(b_us):
-        raise sql_error("22008", "timestamp out of range")
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp out of range")
     if a_us < b_us:
         return negate(age(b_us, a_us))
     later, earlier = calendar.fields_of(a_us), calendar.fields_of(b_us)

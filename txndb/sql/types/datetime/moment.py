@@ -14,6 +14,7 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone, find_zone
+from txndb.sqlstate import SqlState
 
 OFFSET_SECONDS_END: Final = 16 * 3600
 RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}
@@ -85,10 +86,14 @@ class ParsedDateTime:
         self._finish()
 
     def bad(self) -> NoReturn:
-        raise sql_error("22007", f'invalid input syntax for type {self._what}: "{self._text}"')
+        raise sql_error(
+            SqlState.INVALID_DATETIME_FORMAT, f'invalid input syntax for type {self._what}: "{self._text}"'
+        )
 
     def _overflow(self, hint: str = "") -> NoReturn:
-        raise sql_error("22008", f'date/time field value out of range: "{self._text}"', hint=hint)
+        raise sql_error(
+            SqlState.DATETIME_FIELD_OVERFLOW, f'date/time field value out of range: "{self._text}"', hint=hint
+        )
 
     @property
     def _dated(self) -> bool:
@@ -130,7 +135,10 @@ class ParsedDateTime:
     def _on_offset(self, token: str) -> None:
         self._set_zone(read_offset(token))
         if self.zone == OFFSET_SECONDS_END:
-            raise sql_error("22009", f'time zone displacement out of range: "{self._text}"')
+            raise sql_error(
+                SqlState.INVALID_TIME_ZONE_DISPLACEMENT_VALUE,
+                f'time zone displacement out of range: "{self._text}"',
+            )
 
     def _on_joined(self, token: str) -> None:
         """Handle a date with separators or, where no date is possible, a time with an offset such as 040506-08."""
@@ -155,7 +163,7 @@ class ParsedDateTime:
             return
         zone = find_zone(token)
         if zone is None:
-            raise sql_error("22023", f'time zone "{token.lower()}" not recognized')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'time zone "{token.lower()}" not recognized')
         self._set_zone(zone)
 
     def _on_number(self, token: str) -> None:

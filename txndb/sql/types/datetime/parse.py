@@ -12,6 +12,7 @@ from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.moment import RELATIVE_DAYS, ParsedDateTime
 from txndb.sql.types.zonenames import CHANGING
 from txndb.sql.types.zones import Zone
+from txndb.sqlstate import SqlState
 
 _ISO_DATE: Final = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})\Z", re.ASCII)
 _ISO_STAMP: Final = re.compile(
@@ -47,7 +48,7 @@ def parse_date(text: str, ctx: EvalContext) -> int:
         return calendar.timestamp_to_date(_special_local(moment.special, ctx))
     days = moment.days or 0
     if not calendar.DATE_MIN <= days < calendar.DATE_END:
-        raise sql_error("22008", f'date out of range: "{text}"')
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, f'date out of range: "{text}"')
     return days
 
 
@@ -124,4 +125,4 @@ def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
 def _in_range(stamp_us: int, text: str) -> int:
     if calendar.TIMESTAMP_MIN <= stamp_us < calendar.TIMESTAMP_END:
         return stamp_us
-    raise sql_error("22008", f'timestamp out of range: "{text}"')
+    raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, f'timestamp out of range: "{text}"')

@@ -18,6 +18,7 @@ from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
 from txndb.sql.types.datetime.interval import Interval, split
 from txndb.sql.types.numeric.templates import ordinal
 from txndb.sql.types.zones import Zone
+from txndb.sqlstate import SqlState
 
 ROMAN: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
 _FIELDS: Final = """
@@ -262,7 +263,9 @@ def _interval_text(piece: Piece, span: Interval) -> str:
         return f"{thousands},{rest:03d}" + ordinal(years, piece.suffix)
     if not (found := _interval_clock(name, span) or _interval_days(name, span)):
         hint = "Intervals are not tied to specific calendar dates."
-        raise sql_error("22007", "invalid format specification for an interval value", hint=hint)
+        raise sql_error(
+            SqlState.INVALID_DATETIME_FORMAT, "invalid format specification for an interval value", hint=hint
+        )
     value, width = found
     return f"{value:0{width if piece.fill else 0}d}" + ordinal(value, piece.suffix)
 

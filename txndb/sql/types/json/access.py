@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.types.json.text import canonical, dump, load
+from txndb.sqlstate import SqlState
 
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
 _INDEX: Final = re.compile(r"\s*[+-]?[0-9]+\Z", re.ASCII)
@@ -230,7 +231,7 @@ def concatenate(a: str, b: str) -> str:
 def _container(text: str, what: str) -> Any:
     value = load(text)
     if type(value) not in (dict, list):
-        raise sql_error("22023", f"cannot {what} scalar")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"cannot {what} scalar")
     return value
 
 
@@ -246,7 +247,7 @@ def delete_key(text: str, key: str) -> str:
 def delete_keys(text: str, keys: list[str | None]) -> str:
     """jsonb - text[]."""
     if any(isinstance(key, list) for key in keys):
-        raise sql_error("2202E", "wrong number of array subscripts")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     value = _container(text, "delete from")
     if type(value) is dict:
         return dump({k: v for k, v in value.items() if k not in keys})
@@ -257,7 +258,7 @@ def delete_index(text: str, index: int) -> str:
     """jsonb - int."""
     value = _container(text, "delete from")
     if type(value) is dict:
-        raise sql_error("22023", "cannot delete from object using integer index")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot delete from object using integer index")
     if not -len(value) <= index < len(value):
         return text
     at = index % len(value)
@@ -269,16 +270,19 @@ Change = Callable[[Any, Any], Any]
 
 
 def _step_error(position: int, step: str) -> Exception:
-    return sql_error("22P02", f'path element at position {position} is not an integer: "{step}"')
+    return sql_error(
+        SqlState.INVALID_TEXT_REPRESENTATION,
+        f'path element at position {position} is not an integer: "{step}"',
+    )
 
 
 def _changed(value: Any, path: Sequence[str | None], change: Change, position: int = 1) -> Any:
     """Return a copy with the container at the path changed, or the same value if the path does not exist."""
     step, rest = path[0], path[1:]
     if isinstance(step, list):
-        raise sql_error("2202E", "wrong number of array subscripts")
+        raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     if step is None:
-        raise sql_error("22004", f"path element at position {position} is null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, f"path element at position {position} is null")
     where: Any = step
     if type(value) is list:
         where = path_index(step)
@@ -345,7 +349,7 @@ def set_path_lax(
     if new is not None:
         return set_path(text, path, new, create)
     if null == "raise_exception":
-        raise sql_error("22004", "JSON value must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "JSON value must not be null")
     if null == "use_json_null":
         return set_path(text, path, "null", create)
     if null == "delete_key":
@@ -353,7 +357,7 @@ def set_path_lax(
     if null == "return_target":
         return text
     raise sql_error(
-        "22023",
+        SqlState.INVALID_PARAMETER_VALUE,
         'null_value_treatment must be "delete_key", "return_target", "use_json_null", or "raise_exception"',
     )
 
@@ -366,7 +370,7 @@ def insert_path(text: str, path: list[str | None], new: str, after: bool = False
         if type(container) is dict:
             if where in container:
                 raise sql_error(
-                    "22023",
+                    SqlState.INVALID_PARAMETER_VALUE,
                     "cannot replace existing key",
                     hint="Try using the function jsonb_set to replace key value.",
                 )
@@ -381,7 +385,7 @@ def insert_path(text: str, path: list[str | None], new: str, after: bool = False
 def assign(text: str | None, new: str | None, *steps: str | None) -> str:
     """Implement `column[a][b]… = value`, creating missing containers along the path."""
     if None in steps:
-        raise sql_error("22004", "jsonb subscript in assignment must not be null")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "jsonb subscript in assignment must not be null")
     value = _MISSING if text is None else load(text)
     return dump(_assigned(value, [s for s in steps if s is not None], load(new or "null")))
 
@@ -396,11 +400,13 @@ def _assigned(value: Any, steps: list[str], new: Any) -> Any:
     if type(value) is dict:
         return {**value, step: _assigned(value.get(step, _MISSING), rest, new)}
     if type(value) is not list:
-        raise sql_error("22023", "cannot replace existing key")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot replace existing key")
     if index is None:
         raise _step_error(1, step)
     if index < -len(value):
-        raise sql_error("22023", f"path element at position 1 is out of range: {index}")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"path element at position 1 is out of range: {index}"
+        )
     made = [*value, *([None] * (index - len(value) + 1))]
     made[index] = _assigned(made[index] if index < len(value) else _MISSING, rest, new)
     return made
@@ -447,4 +453,4 @@ def must_be(kind: str, text: str, what: str) -> None:
     found = opening(text)
     if found != kind:
         other = {"{": "a non-array", "[": "an array"}.get(found, "a scalar")
-        raise sql_error("22023", f"cannot {what} {other}")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"cannot {what} {other}")

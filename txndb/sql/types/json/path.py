@@ -22,6 +22,7 @@ from txndb.sql.types.json.pathtimes import PathDateTime
 from txndb.sql.types.json.scalars import KINDS
 from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 _TESTS: Final = {"==": op.eq, "!=": op.ne, "<": op.lt, "<=": op.le, ">": op.gt, ">=": op.ge}
 
@@ -51,7 +52,7 @@ class _Run:
 
     def __init__(self, mode: str, root: Any, variables: Any, ctx: EvalContext | None) -> None:
         if type(variables) is not dict:
-            raise sql_error("22023", '"vars" argument is not an object')
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, '"vars" argument is not an object')
         self.ctx = ctx
         self.objects: dict[int, tuple[int, Any]] = {}
         """The objects that .keyvalue() has expanded, with their ids."""
@@ -91,7 +92,7 @@ class _Run:
 
     def _variable(self, name: str) -> Any:
         if name not in self.variables:
-            raise sql_error("42704", f'could not find jsonpath variable "{name}"')
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'could not find jsonpath variable "{name}"')
         return self.variables[name]
 
     def _step(self, step: Node, values: Iterator[Any], place: _Place) -> Iterator[Any]:
@@ -110,14 +111,22 @@ class _Run:
             yield value[step[1]]
         elif not place.lenient:
             if type(value) is dict:
-                raise sql_error("2203A", f'JSON object does not contain key "{step[1]}"')
-            raise sql_error("2203A", "jsonpath member accessor can only be applied to an object")
+                raise sql_error(
+                    SqlState.SQL_JSON_MEMBER_NOT_FOUND, f'JSON object does not contain key "{step[1]}"'
+                )
+            raise sql_error(
+                SqlState.SQL_JSON_MEMBER_NOT_FOUND,
+                "jsonpath member accessor can only be applied to an object",
+            )
 
     def _members(self, step: Node, value: Any, place: _Place) -> Iterator[Any]:
         if type(value) is dict:
             yield from value.values()
         elif not place.lenient:
-            raise sql_error("2203C", "jsonpath wildcard member accessor can only be applied to an object")
+            raise sql_error(
+                SqlState.SQL_JSON_OBJECT_NOT_FOUND,
+                "jsonpath wildcard member accessor can only be applied to an object",
+            )
 
     def _items(self, step: Node, value: Any, place: _Place) -> Iterator[Any]:
         if type(value) is list:
@@ -125,12 +134,18 @@ class _Run:
         elif self.lax:
             yield value
         elif not place.lenient:
-            raise sql_error("22039", "jsonpath wildcard array accessor can only be applied to an array")
+            raise sql_error(
+                SqlState.SQL_JSON_ARRAY_NOT_FOUND,
+                "jsonpath wildcard array accessor can only be applied to an array",
+            )
 
     def _subscripts(self, step: Node, value: Any, place: _Place) -> Iterator[Any]:
         if type(value) is not list:
             if not place.lenient:
-                raise sql_error("22039", "jsonpath array accessor can only be applied to an array")
+                raise sql_error(
+                    SqlState.SQL_JSON_ARRAY_NOT_FOUND,
+                    "jsonpath array accessor can only be applied to an array",
+                )
             if not self.lax:
                 return
             value = [value]
@@ -138,15 +153,21 @@ class _Run:
             first = self._index(low, place.current, len(value))
             last = first if high is None else self._index(high, place.current, len(value))
             if not place.lenient and not (0 <= first <= last < len(value)):
-                raise sql_error("22033", "jsonpath array subscript is out of bounds")
+                raise sql_error(
+                    SqlState.INVALID_SQL_JSON_SUBSCRIPT, "jsonpath array subscript is out of bounds"
+                )
             yield from value[max(first, 0) : max(last + 1, 0)]
 
     def _index(self, node: Node, current: Any, size: int) -> int:
         found = list(self.values(node, current, size))
         if len(found) != 1 or _kind(found[0]) != "number":
-            raise sql_error("22033", "jsonpath array subscript is not a single numeric value")
+            raise sql_error(
+                SqlState.INVALID_SQL_JSON_SUBSCRIPT, "jsonpath array subscript is not a single numeric value"
+            )
         if not -(2**31) <= found[0] < 2**31:
-            raise sql_error("22033", "jsonpath array subscript is out of integer range")
+            raise sql_error(
+                SqlState.INVALID_SQL_JSON_SUBSCRIPT, "jsonpath array subscript is out of integer range"
+            )
         return int(found[0])
 
     def _deep(self, step: Node, value: Any, place: _Place) -> Iterator[Any]:
@@ -173,25 +194,31 @@ class _Run:
             yield kind
         elif name == "size":
             if kind != "array" and not self.lax:
-                raise sql_error("22039", "jsonpath item method .size() can only be applied to an array")
+                raise sql_error(
+                    SqlState.SQL_JSON_ARRAY_NOT_FOUND,
+                    "jsonpath item method .size() can only be applied to an array",
+                )
             yield len(value) if kind == "array" else 1
         elif name == "double":
             yield _double(value, kind)
         elif name == "keyvalue":
             if kind != "object":
                 message = "jsonpath item method .keyvalue() can only be applied to an object"
-                raise sql_error("2203C", message)
+                raise sql_error(SqlState.SQL_JSON_OBJECT_NOT_FOUND, message)
             number, _ = self.objects.setdefault(id(value), (len(self.objects), value))
             for key, inner in value.items():
                 yield {"id": number, "key": key, "value": inner}
         elif name == "datetime":
             if kind != "string":
-                raise sql_error("22031", "jsonpath item method .datetime() can only be applied to a string")
+                raise sql_error(
+                    SqlState.INVALID_ARGUMENT_FOR_SQL_JSON_DATETIME_FUNCTION,
+                    "jsonpath item method .datetime() can only be applied to a string",
+                )
             yield pathtimes.read(value, step[2])
         else:
             if kind != "number":
                 message = f"jsonpath item method .{name}() can only be applied to a numeric value"
-                raise sql_error("22036", message)
+                raise sql_error(SqlState.NON_NUMERIC_SQL_JSON_ITEM, message)
             rounding = {"ceiling": decimals.ceiling, "floor": decimals.floor, "abs": decimals.absolute}
             yield rounding[name](Decimal(value))
 
@@ -200,7 +227,8 @@ class _Run:
             for value in self._unwrapped(node[2], current, size):
                 if _kind(value) != "number":
                     raise sql_error(
-                        "2203B", f"operand of unary jsonpath operator {node[1]} is not a numeric value"
+                        SqlState.SQL_JSON_NUMBER_NOT_FOUND,
+                        f"operand of unary jsonpath operator {node[1]} is not a numeric value",
                     )
                 yield decimals.negate(Decimal(value)) if node[1] == "-" else value
             return
@@ -209,7 +237,7 @@ class _Run:
             found = list(self._unwrapped(side, current, size))
             if len(found) != 1 or _kind(found[0]) != "number":
                 message = f"{word} operand of jsonpath operator {node[1]} is not a single numeric value"
-                raise sql_error("22038", message)
+                raise sql_error(SqlState.SINGLETON_SQL_JSON_ITEM_REQUIRED, message)
             sides.append(Decimal(found[0]))
         operators = {
             "+": decimals.add,
@@ -309,12 +337,15 @@ def _found(values: Iterator[Any]) -> list[Any]:
 def _double(value: Any, kind: str) -> Any:
     if kind not in ("string", "number"):
         message = "jsonpath item method .double() can only be applied to a string or numeric value"
-        raise sql_error("22036", message)
+        raise sql_error(SqlState.NON_NUMERIC_SQL_JSON_ITEM, message)
     with suppress(SqlError):
         number = float(decimals.parse_numeric(value) if kind == "string" else Decimal(value))
         if math.isfinite(number):
             return decimals.from_float(number) if kind == "string" else value
-    raise sql_error("22036", "argument of jsonpath item method .double() is not a double precision number")
+    raise sql_error(
+        SqlState.NON_NUMERIC_SQL_JSON_ITEM,
+        "argument of jsonpath item method .double() is not a double precision number",
+    )
 
 
 def _compare(sign: str, a: Any, b: Any, ctx: EvalContext | None) -> bool | None:
@@ -393,7 +424,7 @@ def match(
         return only
     if silent:
         return None
-    raise sql_error("22038", "single boolean result is expected")
+    raise sql_error(SqlState.SINGLETON_SQL_JSON_ITEM_REQUIRED, "single boolean result is expected")
 
 
 def zoned(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -16,6 +16,7 @@ from txndb.errors import sql_error
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 Node = tuple[Any, ...]
 
@@ -58,9 +59,9 @@ class _Parser:
 
     def fail(self, near: str = "") -> NoReturn:
         if not near and self.at >= len(self.tokens):
-            raise sql_error("42601", "syntax error at end of jsonpath input")
+            raise sql_error(SqlState.SYNTAX_ERROR, "syntax error at end of jsonpath input")
         near = near or self.tokens[self.at][1]
-        raise sql_error("42601", f'syntax error at or near "{near}" of jsonpath input')
+        raise sql_error(SqlState.SYNTAX_ERROR, f'syntax error at or near "{near}" of jsonpath input')
 
     @property
     def mark(self) -> str:
@@ -85,7 +86,9 @@ class _Parser:
         if not strict:
             self.take("lax")
         if not self.tokens:
-            raise sql_error("22P02", f'invalid input syntax for type jsonpath: "{self.text}"')
+            raise sql_error(
+                SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type jsonpath: "{self.text}"'
+            )
         found = self.condition()
         if self.at < len(self.tokens):
             self.fail()
@@ -202,9 +205,9 @@ class _Parser:
             return "parens", inner
         if text in ("$", "@", "last") and kind != "string":
             if text == "@" and not self.filters:
-                raise sql_error("42601", "@ is not allowed in root expressions")
+                raise sql_error(SqlState.SYNTAX_ERROR, "@ is not allowed in root expressions")
             if text == "last" and not self.brackets:
-                raise sql_error("42601", "LAST is allowed only in array subscripts")
+                raise sql_error(SqlState.SYNTAX_ERROR, "LAST is allowed only in array subscripts")
             return (text,)
         if kind == "variable":
             return "variable", _unquoted(text[1:]) if text[1] == '"' else text[1:]
@@ -287,9 +290,11 @@ def _escaped(found: re.Match[str]) -> str:
         return _CONTROLS.get(found[4], found[4])
     code = int(found[1] or found[2] or found[3] or "-1", 16)
     if code == 0:
-        raise sql_error("22P05", "unsupported Unicode escape sequence")
+        raise sql_error(SqlState.UNTRANSLATABLE_CHARACTER, "unsupported Unicode escape sequence")
     if not 0 < code <= 0x10FFFF:
-        raise sql_error("42601", f'invalid escape sequence at or near "{found[0]}" of jsonpath input')
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, f'invalid escape sequence at or near "{found[0]}" of jsonpath input'
+        )
     return chr(code)
 
 
@@ -298,7 +303,9 @@ def _unescaped(text: str) -> str:
         return _ESCAPE.sub(_escaped, text).encode("utf-16", "surrogatepass").decode("utf-16")
     except UnicodeDecodeError:
         detail = "Unicode surrogates must come in pairs."
-        raise sql_error("22P02", "invalid input syntax for type jsonpath", detail=detail) from None
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION, "invalid input syntax for type jsonpath", detail=detail
+        ) from None
 
 
 def _unquoted(text: str) -> str:
@@ -309,9 +316,12 @@ def like_regex(value: str, pattern: str, flags: str) -> bool:
     """A test by one of PostgreSQL's regular expressions, under XQuery's flags."""
     if flags.strip("ismxq"):
         detail = f'Unrecognized flag character "{flags.strip("ismxq")[0]}" in LIKE_REGEX predicate.'
-        raise sql_error("42601", "invalid input syntax for type jsonpath", detail=detail)
+        raise sql_error(SqlState.SYNTAX_ERROR, "invalid input syntax for type jsonpath", detail=detail)
     if "x" in flags and "q" not in flags:
-        raise sql_error("0A000", 'XQuery "x" flag (expanded regular expressions) is not implemented')
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            'XQuery "x" flag (expanded regular expressions) is not implemented',
+        )
     lines = ("pn", "sw")["s" in flags]["m" in flags]
     return (
         regexes.find(value, pattern, "i" * ("i" in flags) + ("q" if "q" in flags else lines), False)

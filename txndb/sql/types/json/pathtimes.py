@@ -10,6 +10,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.fromtemplate import TemplateFields
+from txndb.sqlstate import SqlState
 
 _CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
 _ISO: Final = (
@@ -52,11 +53,15 @@ def read(text: str, template: str | None) -> PathDateTime:
             with suppress(SqlError):
                 return read(text, usual)
         hint = "Use a datetime template argument to specify the input data format."
-        raise sql_error("22031", f'datetime format is not recognized: "{text}"', hint=hint)
+        raise sql_error(
+            SqlState.INVALID_ARGUMENT_FOR_SQL_JSON_DATETIME_FUNCTION,
+            f'datetime format is not recognized: "{text}"',
+            hint=hint,
+        )
     found = TemplateFields(text, template, exact=True)
     dated, timed = found.fields.keys() - _CLOCK - {"TZH", "TZM"}, found.fields.keys() & _CLOCK
     if not timed and (not dated or found.offset() is not None):
-        raise sql_error("22007", "datetime format is not timed")
+        raise sql_error(SqlState.INVALID_DATETIME_FORMAT, "datetime format is not timed")
     days = calendar.checked_date(found.days()) if dated else None
     return PathDateTime(days, found.time_us() if timed else None, found.offset())
 
@@ -71,7 +76,9 @@ def order_keys(a: PathDateTime, b: PathDateTime, ctx: EvalContext | None) -> lis
         if one.east is None and other.east is not None:
             if ctx is None:
                 message = f"cannot convert value from {one.kind} to {other.kind} without time zone usage"
-                raise sql_error("0A000", message, hint="Use *_tz() function for time zone support.")
+                raise sql_error(
+                    SqlState.FEATURE_NOT_SUPPORTED, message, hint="Use *_tz() function for time zone support."
+                )
             east = ctx.zone.offset_at(ctx.now_us()) if one.days is None else ctx.zone.offset_of_local(local)
         keys.append((local - east * SECOND_US, -east if one.days is None else 0))
     return keys

@@ -10,6 +10,7 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.sql.types.json.text import load
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 KINDS: Final[dict[Any, str]] = {str: "string", list: "array", dict: "object"}
 
@@ -25,7 +26,9 @@ def _kind(value: Any) -> str:
 def _scalar(text: str, kind: str, type_name: str) -> Any:
     value = load(text)
     if _kind(value) != kind:
-        raise sql_error("22023", f"cannot cast jsonb {_kind(value)} to type {type_name}")
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f"cannot cast jsonb {_kind(value)} to type {type_name}"
+        )
     return value
 
 
@@ -56,5 +59,5 @@ def real(text: str) -> float:
     try:
         found: float = struct.unpack("!f", struct.pack("!f", decimals.to_float(number("real")(text))))[0]
     except OverflowError:
-        raise sql_error("22003", "value out of range: overflow") from None
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
     return found

@@ -22,6 +22,7 @@ import msgspec
 from txndb.encoding.keys import encode_bool, encode_decimal, encode_int, encode_str
 from txndb.errors import sql_error
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
+from txndb.sqlstate import SqlState
 
 CACHED_CHARACTERS_MAX: Final = 10_000
 """The parsed form of shorter values is cached."""
@@ -41,7 +42,11 @@ _load: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 
 def _invalid(text: str) -> NoReturn:
     shown = text if len(text) <= 100 else text[:100] + "..."
-    raise sql_error("22P02", "invalid input syntax for type json", detail=f"It is not JSON: {shown}")
+    raise sql_error(
+        SqlState.INVALID_TEXT_REPRESENTATION,
+        "invalid input syntax for type json",
+        detail=f"It is not JSON: {shown}",
+    )
 
 
 def check(text: str) -> str:
@@ -51,7 +56,7 @@ def check(text: str) -> str:
     except ValueError:
         _invalid(text)
     except RecursionError:
-        raise sql_error("54001", "stack depth limit exceeded") from None
+        raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
     return text
 
 
@@ -65,14 +70,16 @@ def canonical(text: str) -> str:
     except ValueError:
         _invalid(text)
     except RecursionError:
-        raise sql_error("54001", "stack depth limit exceeded") from None
+        raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
     return made
 
 
 def _check_escapes(text: str, made: str) -> None:
     if _ZERO_ESCAPE.search(text):
         raise sql_error(
-            "22P05", "unsupported Unicode escape sequence", detail="\\u0000 cannot be converted to text."
+            SqlState.UNTRANSLATABLE_CHARACTER,
+            "unsupported Unicode escape sequence",
+            detail="\\u0000 cannot be converted to text.",
         )
     try:
         made.encode()

@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 _NEEDS_QUOTES: Final = re.compile(r'[{}",\\\s]', re.ASCII)
 DIMENSIONS_MAX: Final = 6
@@ -25,7 +26,7 @@ _TOKEN: Final = re.compile(
 
 
 def _malformed(text: str, detail: str) -> NoReturn:
-    raise sql_error("22P02", f'malformed array literal: "{text}"', detail=detail)
+    raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed array literal: "{text}"', detail=detail)
 
 
 def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
@@ -50,7 +51,7 @@ def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
                 _malformed(text, 'Unexpected "{" character.')
             if len(stack) == DIMENSIONS_MAX:
                 detail = f"number of array dimensions ({len(stack) + 1}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
-                raise sql_error("54000", detail)
+                raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, detail)
             inner: list[Any] = root if not stack else []
             if stack:
                 stack[-1].append(inner)
@@ -83,9 +84,9 @@ def _bounded(items: list[Any], written: str, text: str) -> list[Any]:
     sizes = []
     for low, high in pairs:
         if not (-(2**31) <= low < 2**31 and -(2**31) <= high < 2**31 - 1):
-            raise sql_error("22003", "array bound is out of integer range")
+            raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "array bound is out of integer range")
         if high < low:
-            raise sql_error("2202E", "upper bound cannot be less than lower bound")
+            raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "upper bound cannot be less than lower bound")
         sizes.append(int(high) - int(low) + 1)
     if tuple(sizes) != shape(items):
         _malformed(text, "Specified array dimensions do not match array contents.")

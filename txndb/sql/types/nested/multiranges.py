@@ -14,6 +14,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 # A possessive group is atomic as well: before Python 3.11.5 its failed last try may keep what it has read.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'
@@ -41,14 +42,14 @@ def of(*values: str | None) -> str | None:
     if values == (None,):
         return None
     if None in values:
-        raise sql_error("22004", "multirange values cannot contain null members")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "multirange values cannot contain null members")
     return make(filter(None, values))
 
 
 def parse(text: str, parse_range: Callable[[str], str]) -> str:
     """Parse a multirange literal."""
     if not _LITERAL.fullmatch(text.strip(BLANKS)):
-        raise sql_error("22P02", f'malformed multirange literal: "{text}"')
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed multirange literal: "{text}"')
     return make(map(parse_range, re.findall(_MEMBER, text, _FLAGS)))
 
 

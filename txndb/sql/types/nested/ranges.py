@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {
@@ -69,7 +70,9 @@ def make(oid: int, lower: Any, upper: Any, lower_included: bool, upper_included:
     """Return the range value with these bounds."""
     lower, upper = _comparable(lower), _comparable(upper)
     if lower is not None and upper is not None and lower > upper:
-        raise sql_error("22000", "range lower bound must be less than or equal to range upper bound")
+        raise sql_error(
+            SqlState.DATA_EXCEPTION, "range lower bound must be less than or equal to range upper bound"
+        )
     discrete = _DISCRETE.get(oid)
     if discrete is not None:
         first, end = _moved(lower, not lower_included, discrete), _moved(upper, upper_included, discrete)
@@ -97,7 +100,12 @@ def _moved(bound: int | None, by_one: bool, discrete: tuple[int, int, str]) -> i
     if bound is None or not by_one or not least <= bound <= greatest:
         return bound
     if bound == greatest:
-        raise sql_error("22003" if "date" not in message else "22008", message)
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE
+            if "date" not in message
+            else SqlState.DATETIME_FIELD_OVERFLOW,
+            message,
+        )
     return bound + 1
 
 
@@ -120,7 +128,7 @@ def _number(text: str) -> Any:
 
 
 def _malformed(text: str, detail: str) -> NoReturn:
-    raise sql_error("22P02", f'malformed range literal: "{text}"', detail=detail)
+    raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed range literal: "{text}"', detail=detail)
 
 
 def parse_range(oid: int, text: str, parse: Callable[[str], Any]) -> str:
@@ -278,7 +286,7 @@ def merge(a: str, b: str) -> str:
 def union(a: str, b: str) -> str:
     """range + range."""
     if EMPTY not in (a, b) and not overlaps(a, b) and not adjacent(a, b):
-        raise sql_error("22000", "result of range union would not be contiguous")
+        raise sql_error(SqlState.DATA_EXCEPTION, "result of range union would not be contiguous")
     return merge(a, b)
 
 
@@ -297,7 +305,7 @@ def difference(a: str, b: str) -> str:
         return a
     begins, ends = _low_key(one) < _low_key(other), _high_key(other) < _high_key(one)
     if begins and ends:
-        raise sql_error("22000", "result of range difference would not be contiguous")
+        raise sql_error(SqlState.DATA_EXCEPTION, "result of range difference would not be contiguous")
     if begins:
         return make(0, one.lower, other.lower, one.lower_included, not other.lower_included)
     if ends:
@@ -310,10 +318,10 @@ def constructor(oid: int) -> Callable[..., str]:
 
     def build(lower: Any, upper: Any, bounds: str | None = "[)") -> str:
         if bounds is None:
-            raise sql_error("22000", "range constructor flags argument must not be null")
+            raise sql_error(SqlState.DATA_EXCEPTION, "range constructor flags argument must not be null")
         if bounds not in ("[)", "[]", "()", "(]"):
             hint = 'Valid values are "[]", "[)", "(]", and "()".'
-            raise sql_error("42601", "invalid range bound flags", hint=hint)
+            raise sql_error(SqlState.SYNTAX_ERROR, "invalid range bound flags", hint=hint)
         return make(oid, lower, upper, bounds[0] == "[", bounds[1] == "]")
 
     return build

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.types.core import TEXT, SqlType, format_type, row_type
+from txndb.sqlstate import SqlState
 
 
 class Record(tuple[Any, ...]):
@@ -56,9 +57,14 @@ def check_similar(a: tuple[Any, ...], b: tuple[Any, ...]) -> None:
     for at, (one, other) in enumerate(zip(field_types(a), field_types(b), strict=False), 1):
         if one.oid != other.oid:
             names = f"{format_type(one.oid)} and {format_type(other.oid)}"
-            raise sql_error("42804", f"cannot compare dissimilar column types {names} at record column {at}")
+            raise sql_error(
+                SqlState.DATATYPE_MISMATCH,
+                f"cannot compare dissimilar column types {names} at record column {at}",
+            )
     if len(a) != len(b):
-        raise sql_error("42804", "cannot compare record types with different numbers of columns")
+        raise sql_error(
+            SqlState.DATATYPE_MISMATCH, "cannot compare record types with different numbers of columns"
+        )
 
 
 def class_of(fields: Sequence[tuple[str, SqlType]]) -> type[Record]:
@@ -84,7 +90,9 @@ def split_record(text: str, count: int) -> list[str | None]:
     """The texts of the `count` fields of a row value's text; 22P02."""
 
     def malformed(detail: str) -> SqlError:
-        return sql_error("22P02", f'malformed record literal: "{text}"', detail=detail)
+        return sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION, f'malformed record literal: "{text}"', detail=detail
+        )
 
     rest = text.strip()
     if not rest.startswith("("):

@@ -28,6 +28,7 @@ from typing import Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 VARLENA_HEADER_BYTES: Final = 4
 """PostgreSQL adds this to the length or precision kept in a typmod."""
@@ -71,11 +72,11 @@ _SPECIAL: Final = re.compile(r"nan|[+-]?inf(inity)?")
 
 def overflow() -> NoReturn:
     """The error of a result with more digits than the format holds."""
-    raise sql_error("22003", "value overflows numeric format")
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format")
 
 
 def division_by_zero() -> NoReturn:
-    raise sql_error("22012", "division by zero")
+    raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")
 
 
 def quantum(scale: int) -> Decimal:
@@ -112,7 +113,9 @@ def parse_numeric(text: str) -> Decimal:
     if match is None:
         word = text.strip(BLANKS).lower()
         if not _SPECIAL.fullmatch(word):
-            raise sql_error("22P02", f'invalid input syntax for type numeric: "{text}"')
+            raise sql_error(
+                SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type numeric: "{text}"'
+            )
         return NAN if word == "nan" else Decimal(word)
     try:
         return normalize(Decimal(match[1]))
@@ -175,7 +178,7 @@ def apply_numeric_typmod(value: Decimal, typmod: int) -> Decimal:
     precision, scale = numeric_precision_scale(typmod)
     if value.is_infinite():
         detail = f"A field with precision {precision}, scale {scale} cannot hold an infinite value."
-        raise sql_error("22003", "numeric field overflow", detail=detail)
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "numeric field overflow", detail=detail)
     if value and value.adjusted() > precision - scale:
         _field_overflow(precision, scale)
     result = round_to(value, scale)
@@ -188,7 +191,7 @@ def _field_overflow(precision: int, scale: int) -> NoReturn:
     digits = precision - scale
     bound = f"10^{digits}" if digits else "1"
     detail = f"A field with precision {precision}, scale {scale} must round to an absolute value less than {bound}."
-    raise sql_error("22003", "numeric field overflow", detail=detail)
+    raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "numeric field overflow", detail=detail)
 
 
 def add(a: Decimal, b: Decimal) -> Decimal:
@@ -394,18 +397,21 @@ def to_int(value: Decimal, low: int, high: int, type_name: str) -> int:
     """Round to an integer within bounds; 22003 with the type's SQL name otherwise."""
     if not value.is_finite():
         what = "NaN" if value.is_nan() else "infinity"
-        raise sql_error("0A000", f"cannot convert {what} to {type_name}")
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"cannot convert {what} to {type_name}")
     # Twenty digits before the point are more than any integer type has.
     result = int(_quantize(value, ONE, ROUND_HALF_UP, _EXACT)) if value.adjusted() < 20 else high + 1
     if not low <= result <= high:
-        raise sql_error("22003", f"{type_name} out of range")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f"{type_name} out of range")
     return result
 
 
 def to_float(value: Decimal) -> float:
     result = float(value)
     if (result in (float("inf"), float("-inf")) and value.is_finite()) or (result == 0 and value):
-        raise sql_error("22003", f'"{format_numeric(value)}" is out of range for type double precision')
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE,
+            f'"{format_numeric(value)}" is out of range for type double precision',
+        )
     return result
 
 

@@ -8,13 +8,14 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 _LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)
 
 
 def _checked(cents: float) -> int:
     if not -(2**63) <= cents < 2**63:
-        raise sql_error("22003", "money out of range")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "money out of range")
     return round(cents)
 
 
@@ -25,7 +26,9 @@ def of_number(amount: Decimal | int) -> int:
 def parse(text: str) -> int:
     found = _LITERAL.fullmatch(text)
     if found is None:
-        raise sql_error("22P02", f'invalid input syntax for type money: "{text}"')
+        raise sql_error(
+            SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type money: "{text}"'
+        )
     sign = "-" if "-" in text or "(" in text else ""
     return of_number(decimals.parse_numeric(f"{sign}0{found[1].replace(',', '')}"))
 
@@ -48,7 +51,7 @@ def multiply(a: float, b: float) -> int:
 
 def ratio(cents: int, by: float) -> float:
     if by == 0:
-        raise sql_error("22012", "division by zero")
+        raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")
     return cents / by
 
 

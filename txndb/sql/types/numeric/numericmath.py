@@ -21,6 +21,7 @@ from txndb.sql.types.numeric.decimals import (
     ZERO,
     scale_of,
 )
+from txndb.sqlstate import SqlState
 
 _GUARD_DIGITS: Final = 12
 _LOG10_E: Final = 0.434294481903252
@@ -30,7 +31,9 @@ _INTEGER_EXPONENT_END: Final = 2**31
 
 
 def _negative_sqrt() -> NoReturn:
-    raise sql_error("2201F", "cannot take square root of a negative number")
+    raise sql_error(
+        SqlState.INVALID_ARGUMENT_FOR_POWER_FUNCTION, "cannot take square root of a negative number"
+    )
 
 
 def float_sqrt(value: float) -> float:
@@ -43,15 +46,18 @@ def float_exp(value: float) -> float:
     try:
         result = math.exp(value)
     except OverflowError:
-        raise sql_error("22003", "value out of range: overflow") from None
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
     if result == 0 and not math.isinf(value):
-        raise sql_error("22003", "value out of range: underflow")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return result
 
 
 def _logged(value: float | Decimal) -> None:
     if value <= 0:
-        raise sql_error("2201E", f"cannot take logarithm of {'a negative number' if value else 'zero'}")
+        raise sql_error(
+            SqlState.INVALID_ARGUMENT_FOR_LOGARITHM,
+            f"cannot take logarithm of {'a negative number' if value else 'zero'}",
+        )
 
 
 def float_ln(value: float) -> float:
@@ -185,11 +191,16 @@ def power(base: Decimal, exponent: Decimal) -> Decimal:
 
 
 def _zero_to_negative() -> NoReturn:
-    raise sql_error("2201F", "zero raised to a negative power is undefined")
+    raise sql_error(
+        SqlState.INVALID_ARGUMENT_FOR_POWER_FUNCTION, "zero raised to a negative power is undefined"
+    )
 
 
 def _complex_power() -> NoReturn:
-    raise sql_error("2201F", "a negative number raised to a non-integer power yields a complex result")
+    raise sql_error(
+        SqlState.INVALID_ARGUMENT_FOR_POWER_FUNCTION,
+        "a negative number raised to a non-integer power yields a complex result",
+    )
 
 
 def _integer_power(base: Decimal, exponent: int) -> Decimal:

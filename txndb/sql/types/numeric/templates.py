@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 _PIECE: Final = re.compile(
     r'(?P<escaped>\\")|"(?P<quoted>(?:[^"\\]|\\.)*)"?'
@@ -72,7 +73,7 @@ def _parse(template: str) -> _Template:
             fill = False
         elif mark in "90":
             if has_brackets:
-                raise sql_error("42601", f'"{mark}" must be ahead of "PR"')
+                raise sql_error(SqlState.SYNTAX_ERROR, f'"{mark}" must be ahead of "PR"')
             if mark == "0" and first_zero < 0 and not point:
                 first_zero = before
             after, before, shift = after + point, before + (not point), shift + shifted
@@ -83,7 +84,7 @@ def _parse(template: str) -> _Template:
         else:
             if mark == ".":
                 if point:
-                    raise sql_error("42601", "multiple decimal points")
+                    raise sql_error(SqlState.SYNTAX_ERROR, "multiple decimal points")
                 point = True
             has_brackets |= mark == "PR"
             pieces.append((mark, ""))
@@ -270,7 +271,7 @@ def to_number(text: str, template: str) -> Decimal | None:
         return None
     parsed = _parse(template)
     if "RN" in parsed.marks:
-        raise sql_error("0A000", '"RN" not supported for input')
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, '"RN" not supported for input')
     reader = _Reader(text, parsed)
     for kind, literal in parsed.pieces:
         if reader.at >= len(text):
@@ -278,7 +279,7 @@ def to_number(text: str, template: str) -> Decimal | None:
         reader.take(kind, literal)
     digits = "".join(reader.digits)
     if not digits.strip("."):
-        raise sql_error("22P02", 'invalid input syntax for type numeric: " "')
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, 'invalid input syntax for type numeric: " "')
     number = decimals.parse_numeric(digits.removesuffix("."))
     if parsed.shift:
         number = decimals.divide(number, _power_of_ten(parsed.shift))

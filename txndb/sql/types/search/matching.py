@@ -12,6 +12,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import POSITION_MAX, Places, Vector
+from txndb.sqlstate import SqlState
 
 USUAL_WEIGHTS: Final = (0.1, 0.2, 0.4, 1.0)
 
@@ -102,11 +103,13 @@ def _real(value: float) -> float:
 
 def _checked(weights: Sequence[Any]) -> list[float]:
     if len(weights) < 4 or isinstance(weights[0], list):
-        raise sql_error("2202E", "array of weight must have one dimension, and four elements")
+        raise sql_error(
+            SqlState.ARRAY_SUBSCRIPT_ERROR, "array of weight must have one dimension, and four elements"
+        )
     if None in weights:
-        raise sql_error("22004", "array of weight must not contain nulls")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "array of weight must not contain nulls")
     if any(weight > 1 for weight in weights[:4]):
-        raise sql_error("22023", "weight out of range")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "weight out of range")
     return [
         _real(given if given >= 0 else usual) for given, usual in zip(weights, USUAL_WEIGHTS, strict=False)
     ]

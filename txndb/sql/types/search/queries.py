@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.types.search.vectors import POSITION_MAX, QUOTED, WEIGHTS, quoted, unquoted
+from txndb.sqlstate import SqlState
 
 
 class Lexeme(NamedTuple):
@@ -42,7 +43,7 @@ _SIGN: Final = re.compile(r"\s*+([!&|()]|<(?:-|[0-9]{1,9})>|)")
 def followed(left: Query, right: Query, distance: int = 1) -> Query:
     if not 0 <= distance <= POSITION_MAX + 1:
         message = "distance in phrase operator must be an integer value between zero and 16384 inclusive"
-        raise sql_error("22023", message)
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     return Joined("<", left, right, distance)
 
 
@@ -58,7 +59,7 @@ class _Parser:
         self._sign, self._at = found[1], found.end()
 
     def _fail(self) -> NoReturn:
-        raise sql_error("42601", f'syntax error in tsquery: "{self._text}"')
+        raise sql_error(SqlState.SYNTAX_ERROR, f'syntax error in tsquery: "{self._text}"')
 
     def whole(self) -> Query:
         found = self._above(0)
@@ -183,4 +184,4 @@ def decode(data: bytes) -> str:
     with suppress(StopIteration, ValueError, IndexError):
         if encode(value := make(node() if data[4:] else None)) == data:
             return value
-    raise sql_error("22P03", "incorrect binary data format for type tsquery")
+    raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "incorrect binary data format for type tsquery")

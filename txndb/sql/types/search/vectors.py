@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from txndb.encoding.keys import encode_int
 from txndb.errors import sql_error
+from txndb.sqlstate import SqlState
 
 Places = dict[int, int]
 """Weights by ascending position: 0 for D, to 3 for A."""
@@ -31,7 +32,8 @@ _ENTRY: Final = re.compile(
 def quoted(lexeme: str) -> str:
     if len(lexeme.encode()) > LEXEME_BYTES_MAX:
         raise sql_error(
-            "54000", f"word is too long ({len(lexeme.encode())} bytes, max {LEXEME_BYTES_MAX} bytes)"
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            f"word is too long ({len(lexeme.encode())} bytes, max {LEXEME_BYTES_MAX} bytes)",
         )
     return "'" + lexeme.replace("\\", "\\\\").replace("'", "''") + "'"
 
@@ -47,7 +49,7 @@ def _entries(text: str) -> Iterator[tuple[str, Places]]:
     while at < len(text):
         found = _ENTRY.match(text, at)
         if found is None or not found[1]:
-            raise sql_error("42601", f'syntax error in tsvector: "{text}"')
+            raise sql_error(SqlState.SYNTAX_ERROR, f'syntax error in tsvector: "{text}"')
         places: Places = {}
         for place in found[2].upper().replace("*", "A").split(",") if found[2] else ():
             position = int(place.rstrip(WEIGHTS).lstrip("0") or "0")
@@ -71,7 +73,9 @@ def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -
             position = min(given, POSITION_MAX)
             known[position] = max(weight, known.get(position, 0))
     if sum(map(len, merged)) > _BYTES_MAX:
-        raise sql_error("54000", f"string is too long for tsvector (max {_BYTES_MAX} bytes)")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"string is too long for tsvector (max {_BYTES_MAX} bytes)"
+        )
     return " ".join(
         quoted(lexeme)
         + ":" * bool(places)
@@ -116,7 +120,9 @@ def decode(data: bytes) -> str:
     except (ValueError, struct.error):
         at = -1
     if at != len(data) or any(0 in places or "\0" in lexeme for lexeme, places in entries):
-        raise sql_error("22P03", "incorrect binary data format for type tsvector")
+        raise sql_error(
+            SqlState.INVALID_BINARY_REPRESENTATION, "incorrect binary data format for type tsvector"
+        )
     return make(entries)
 
 
@@ -128,9 +134,9 @@ def concatenate(a: str, b: str) -> str:
 
 def _weight(letter: Any) -> int:
     if letter is None:
-        raise sql_error("22004", "weight array may not contain nulls")
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "weight array may not contain nulls")
     if str(letter).upper() not in tuple(WEIGHTS):
-        raise sql_error("22023", f'unrecognized weight: "{letter}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized weight: "{letter}"')
     return WEIGHTS.index(letter.upper())
 
 
@@ -156,6 +162,10 @@ def delete_lexemes(value: str, lexemes: list[str]) -> str:
 def of_lexemes(lexemes: list[str]) -> str:
     """array_to_tsvector."""
     if not all(lexemes):
-        code, what = ("2200F", "empty strings") if "" in lexemes else ("22004", "nulls")
+        code, what = (
+            (SqlState.ZERO_LENGTH_CHARACTER_STRING, "empty strings")
+            if "" in lexemes
+            else (SqlState.NULL_VALUE_NOT_ALLOWED, "nulls")
+        )
         raise sql_error(code, f"lexeme array may not contain {what}")
     return make((lexeme, {}) for lexeme in lexemes)

@@ -15,6 +15,7 @@ from txndb.sql.types.lettercase import lower
 from txndb.sql.types.regexes import MATCH_S_MAX
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
+from txndb.sqlstate import SqlState
 
 SIMPLE, ENGLISH = 3748, 13164
 CONFIGURATIONS: Final = {SIMPLE: "simple", ENGLISH: "english"}
@@ -60,7 +61,9 @@ def _split(text: str) -> list[regex.Match[str]]:
     try:
         return list(_tokens().finditer(text, timeout=2 * MATCH_S_MAX))
     except TimeoutError:
-        raise sql_error("54001", "the text takes too long to be split into words") from None
+        raise sql_error(
+            SqlState.STATEMENT_TOO_COMPLEX, "the text takes too long to be split into words"
+        ) from None
 
 
 def _unquoted(name: str) -> str:
@@ -73,7 +76,9 @@ def configuration(name: str) -> int:
         if _unquoted(name).removeprefix("pg_catalog.") in (known, str(oid)):
             return oid
     hint = f"There are {' and '.join(CONFIGURATIONS.values())}."
-    raise sql_error("42704", f'text search configuration "{name}" does not exist', hint=hint)
+    raise sql_error(
+        SqlState.UNDEFINED_OBJECT, f'text search configuration "{name}" does not exist', hint=hint
+    )
 
 
 def dictionary(name: str) -> int:
@@ -81,7 +86,7 @@ def dictionary(name: str) -> int:
     for oid, known in DICTIONARIES.items():
         if _unquoted(name).rpartition(".")[2] in (known.removeprefix("public."), str(oid)):
             return oid
-    raise sql_error("42704", f'text search dictionary "{name}" does not exist')
+    raise sql_error(SqlState.UNDEFINED_OBJECT, f'text search dictionary "{name}" does not exist')
 
 
 @lru_cache(maxsize=32768)
@@ -96,7 +101,9 @@ def _english(word: str) -> str:
 def _stemmer(oid: int, text: str) -> Callable[[str], str]:
     """Return the function that makes the lexemes of a text's words."""
     if len(text) > CHARACTERS_MAX:
-        raise sql_error("54000", f"a text to be searched has at most {CHARACTERS_MAX} characters")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a text to be searched has at most {CHARACTERS_MAX} characters"
+        )
     return _english if configuration(str(oid)) == ENGLISH else str
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.lexical import QUOTED_IDENTIFIER, WORD
 from txndb.sql.types.whitespace import BLANKS
+from txndb.sqlstate import SqlState
 
 _QUOTED: Final = re.compile(QUOTED_IDENTIFIER)
 _PLAIN: Final = re.compile(WORD)
@@ -26,7 +27,11 @@ def parse_ident(text: str, strict: bool = True) -> list[str]:
         if quoted is not None:
             if quoted[0] == '""':
                 detail = "Quoted identifier must not be empty."
-                raise sql_error("22023", f'string is not a valid identifier: "{text}"', detail=detail)
+                raise sql_error(
+                    SqlState.INVALID_PARAMETER_VALUE,
+                    f'string is not a valid identifier: "{text}"',
+                    detail=detail,
+                )
             parts.append(quoted[0][1:-1].replace('""', '"'))
             at = quoted.end()
         elif plain is not None:
@@ -36,13 +41,15 @@ def parse_ident(text: str, strict: bool = True) -> list[str]:
             detail = "String has unclosed double quotes." if text[at : at + 1] == '"' else ""
             if parts and not detail:
                 detail = 'No valid identifier after ".".'
-            raise sql_error("22023", f'string is not a valid identifier: "{text}"', detail=detail)
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'string is not a valid identifier: "{text}"', detail=detail
+            )
         at = _after_blanks(text, at)
         if text[at : at + 1] != ".":
             break
         at = _after_blanks(text, at + 1)
     if strict and at < len(text):
-        raise sql_error("22023", f'string is not a valid identifier: "{text}"')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'string is not a valid identifier: "{text}"')
     return parts
 
 
@@ -61,14 +68,14 @@ def unistr(text: str) -> str:
         digits = found[2] or found[3] or found[4] or found[5]
         if digits is None:
             hint = r"Unicode escapes must be \XXXX, \+XXXXXX, \uXXXX, or \UXXXXXXXX."
-            raise sql_error("42601", "invalid Unicode escape", hint=hint)
+            raise sql_error(SqlState.SYNTAX_ERROR, "invalid Unicode escape", hint=hint)
         code = int(digits, 16)
         if not 0 < code <= 0x10FFFF:
-            raise sql_error("22023", f"invalid Unicode code point: {code:04X}")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid Unicode code point: {code:04X}")
         return chr(code)
 
     made = _ESCAPE.sub(character, text)
     try:  # pairs of surrogates are one character
         return made.encode("utf-16", "surrogatepass").decode("utf-16")
     except UnicodeDecodeError:
-        raise sql_error("42601", "invalid Unicode surrogate pair") from None
+        raise sql_error(SqlState.SYNTAX_ERROR, "invalid Unicode surrogate pair") from None

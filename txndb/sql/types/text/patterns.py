@@ -15,6 +15,7 @@ import regex
 from txndb.errors import sql_error
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.regexes import MATCH_S_MAX, too_slow
+from txndb.sqlstate import SqlState
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]
@@ -86,7 +87,9 @@ def _unfinished(passes: Matcher) -> Matcher:
 
     def test(value: str) -> bool:
         if passes(value):
-            raise sql_error("22025", "LIKE pattern must not end with escape character")
+            raise sql_error(
+                SqlState.INVALID_ESCAPE_SEQUENCE, "LIKE pattern must not end with escape character"
+            )
         return False
 
     return test
@@ -185,7 +188,7 @@ def like_escape(pattern: str, escape: str) -> str:
     """The pattern of `LIKE … ESCAPE e` rewritten to the default escape character; '' switches escaping off."""
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
-        raise sql_error("22025", "invalid escape string", hint=hint)
+        raise sql_error(SqlState.INVALID_ESCAPE_SEQUENCE, "invalid escape string", hint=hint)
     if escape == "\\":
         return pattern
     if not escape:
@@ -196,7 +199,9 @@ def like_escape(pattern: str, escape: str) -> str:
         if character == escape:
             at += 1
             if at == len(pattern):
-                raise sql_error("22025", "LIKE pattern must not end with escape character")
+                raise sql_error(
+                    SqlState.INVALID_ESCAPE_SEQUENCE, "LIKE pattern must not end with escape character"
+                )
             out.append("\\" + pattern[at])
         elif character == "\\":
             out.append("\\\\")

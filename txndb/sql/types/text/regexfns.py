@@ -11,13 +11,16 @@ import regex
 from txndb.errors import sql_error
 from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
+from txndb.sqlstate import SqlState
 
 _WHOLE: Final = 0
 
 
 def _not_global(function: str, flags: str, hint: str = "") -> None:
     if "g" in flags:
-        raise sql_error("22023", f'{function}() does not support the "global" option', hint=hint)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, f'{function}() does not support the "global" option', hint=hint
+        )
 
 
 def substring(value: str, pattern: str) -> str | None:
@@ -78,7 +81,7 @@ def _groups(found: Match) -> list[str | None]:
 
 def _positive(name: str, value: int, least: int = 1) -> None:
     if value < least:
-        raise sql_error("22023", f'invalid value for parameter "{name}": {value}')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "{name}": {value}')
 
 
 def _nth(function: str, value: str, pattern: str, start: int, count: int, flags: str) -> Match | None:
@@ -94,7 +97,7 @@ def regexp_instr(
 ) -> int:
     """Where a match begins or (with `end` 1) what follows it; 0 without one."""
     if end not in (0, 1):
-        raise sql_error("22023", f'invalid value for parameter "endoption": {end}')
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "endoption": {end}')
     _positive("subexpr", group, 0)
     found = _nth("regexp_instr", value, pattern, start, count, flags)
     if found is None or group > found.re.groups or found.start(group) < 0:

@@ -11,6 +11,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.representations import parse_bytea, parse_hex
+from txndb.sqlstate import SqlState
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 INT4_MAX: Final = 2**31 - 1
@@ -18,7 +19,7 @@ INT4_MAX: Final = 2**31 - 1
 
 def too_long() -> NoReturn:
     """Raise the error for a text or byte string that would use too much of a node's memory."""
-    raise sql_error("54000", "requested length too large")
+    raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, "requested length too large")
 
 
 def _bounded(length: int) -> None:
@@ -61,7 +62,7 @@ def substring_from(value: AnyStr, start: int) -> AnyStr:
 def substring(value: AnyStr, start: int, count: int) -> AnyStr:
     """Characters start .. start + count - 1; those before the first do not exist but count."""
     if count < 0:
-        raise sql_error("22011", "negative substring length not allowed")
+        raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     return value[max(start - 1, 0) : max(start - 1 + count, 0)]
 
 
@@ -116,7 +117,7 @@ def reverse(value: str) -> str:
 
 def split_part(value: str, delimiter: str, field: int) -> str:
     if field == 0:
-        raise sql_error("22023", "field position must not be zero")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "field position must not be zero")
     parts = value.split(delimiter) if delimiter else [value]
     if field > 0:
         return parts[field - 1] if field <= len(parts) else ""
@@ -129,13 +130,17 @@ def ascii_code(value: str) -> int:
 
 def character(code: int) -> str:
     if code == 0:
-        raise sql_error("54000", "null character not permitted")
+        raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, "null character not permitted")
     if code < 0:
-        raise sql_error("22023", "character number must be positive")
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "character number must be positive")
     if code > 0x10FFFF:
-        raise sql_error("54000", f"requested character too large for encoding: {code}")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"requested character too large for encoding: {code}"
+        )
     if 0xD800 <= code <= 0xDFFF:
-        raise sql_error("54000", f"requested character not valid for encoding: {code}")
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"requested character not valid for encoding: {code}"
+        )
     return chr(code)
 
 
@@ -157,7 +162,7 @@ def encode(data: bytes, form: str) -> str:
         return "\n".join(text[at : at + 76] for at in range(0, len(text), 76))
     if name == "escape":
         return "".join(_escaped(byte) for byte in data)
-    raise sql_error("22023", f'unrecognized encoding: "{form}"')
+    raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
 
 
 def _escaped(byte: int) -> str:
@@ -175,19 +180,22 @@ def decode(text: str, form: str) -> bytes:
         return _decode_base64(text)
     if name == "escape":
         return parse_bytea("\\" + text[1:] if text.startswith("\\x") else text, DEFAULT_CONTEXT)
-    raise sql_error("22023", f'unrecognized encoding: "{form}"')
+    raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
 
 
 def _decode_base64(text: str) -> bytes:
     body = re.sub(r"[ \t\r\n]", "", text)
     bad = re.search(r"[^A-Za-z0-9+/=]", body)
     if bad is not None:
-        raise sql_error("22023", f'invalid symbol "{bad[0]}" found while decoding base64 sequence')
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f'invalid symbol "{bad[0]}" found while decoding base64 sequence',
+        )
     try:
         return base64.b64decode(body, validate=True)
     except binascii.Error:
         hint = "Input data is missing padding, is truncated, or is otherwise corrupted."
-        raise sql_error("22023", "invalid base64 end sequence", hint=hint) from None
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid base64 end sequence", hint=hint) from None
 
 
 _KEY_WORDS: Final = """
@@ -235,7 +243,7 @@ def translate(value: str, old: str, new: str) -> str:
 def overlay(value: AnyStr, part: AnyStr, start: int, count: int | None = None) -> AnyStr:
     count = len(part) if count is None else count
     if start <= 0:
-        raise sql_error("22011", "negative substring length not allowed")
+        raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     int4_of(start + count)
     return value[: start - 1] + part + value[max(start - 1 + count, 0) :]
 
@@ -267,9 +275,12 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
         nonlocal taken
         taken = _format_number(position) if position else taken + 1
         if taken < 1:
-            raise sql_error("22023", "format specifies argument 0, but arguments are numbered from 1")
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE,
+                "format specifies argument 0, but arguments are numbered from 1",
+            )
         if taken > len(arguments):
-            raise sql_error("22023", "too few arguments for format()")
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "too few arguments for format()")
         return arguments[taken - 1]
 
     for found in _FORMAT_SPECIFIER.finditer(template):
@@ -283,7 +294,9 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
             raise _bad_specifier(kind)
         given = (take(found["width"][1:-1]) if "*" in found["width"] else found["width"]) or "0"
         if not re.fullmatch("-?[0-9]+", given):
-            raise sql_error("22P02", f'invalid input syntax for type integer: "{given}"')
+            raise sql_error(
+                SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type integer: "{given}"'
+            )
         text, width = _formatted(kind, take(found["position"])), _format_number(given.lstrip("-"))
         length += max(width, len(text))
         _bounded(length)
@@ -296,7 +309,7 @@ def _format_number(digits: str) -> int:
     # Ten digits are as many as an integer has; int() itself refuses thousands of them.
     number = int(digits) if len(digits) <= 10 else INT4_MAX + 1
     if number > INT4_MAX:
-        raise sql_error("22003", "number is out of range")
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "number is out of range")
     return number
 
 
@@ -304,7 +317,7 @@ def _bad_specifier(kind: str) -> Exception:
     message = (
         f'unrecognized format() type specifier "{kind}"' if kind else "unterminated format() type specifier"
     )
-    return sql_error("22023", message, hint='For a single "%" use "%%".')
+    return sql_error(SqlState.INVALID_PARAMETER_VALUE, message, hint='For a single "%" use "%%".')
 
 
 def _formatted(kind: str, argument: str | None) -> str:
@@ -312,6 +325,8 @@ def _formatted(kind: str, argument: str | None) -> str:
         return quote_nullable(argument)
     if argument is None:
         if kind == "I":
-            raise sql_error("22004", "null values cannot be formatted as an SQL identifier")
+            raise sql_error(
+                SqlState.NULL_VALUE_NOT_ALLOWED, "null values cannot be formatted as an SQL identifier"
+            )
         return ""
     return quote_ident(argument) if kind == "I" else argument
