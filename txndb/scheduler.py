@@ -224,7 +224,8 @@ class Scheduler:
     def charge(self, tenant: Tenant, began_us: int) -> None:
         """Charge a tenant for a step that ends now."""
         now_us = self._charged_us = self.now_us()
-        cost_us, share = now_us - began_us + STEP_US, tenant.share
+        cost_us = now_us - began_us + STEP_US
+        share = tenant.share
         earliest = self._virtual_time - CREDIT_US / WEIGHT
         tenant.virtual_time = max(tenant.virtual_time, earliest) + cost_us / share.weight
         if share.limit_percent:
@@ -232,7 +233,8 @@ class Scheduler:
             tenant.allowed_us = allowed_us + cost_us * 100 // share.limit_percent
         if tenant is not self._last and tenant is not self.background:
             if self._last is not self.background:
-                self.is_shared, self._slice_us = True, SHARED_SLICE_US
+                self.is_shared = True
+                self._slice_us = SHARED_SLICE_US
                 self._shared_until_us = now_us + RECENT_US
             self._last = tenant
         self._spent_us += cost_us
@@ -314,7 +316,8 @@ class Scheduler:
         self._spent_us = self._empty_turns = 0
         now_us = self.now_us()
         if self.is_shared and now_us >= self._shared_until_us:
-            self.is_shared, self._slice_us = False, SLICE_US
+            self.is_shared = False
+            self._slice_us = SLICE_US
         while (tenant := self._next_tenant(now_us)) is not None:
             if not self._has_time():
                 self._overloaded_until_us = now_us + RECENT_US
@@ -347,10 +350,12 @@ class Scheduler:
         others = tenant.others
         overtakes = bool(tenant.lock_holders) and (not others or tenant.lead_us < SLICE_US)
         job = (tenant.lock_holders if overtakes else others).popleft()
-        start, job.queue = job.start, None
+        start = job.start
+        job.queue = None
         del job.start
         self._virtual_time = max(self._virtual_time, tenant.virtual_time)
-        spent_us, self._charged_us = self._spent_us, self.now_us()
+        spent_us = self._spent_us
+        self._charged_us = self.now_us()
         self._wait_count += 1
         self._waited_us += self._charged_us - job.since_us
         start()

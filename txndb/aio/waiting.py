@@ -34,7 +34,8 @@ class _Wait:
     def end(self, events: int) -> None:
         """End the wait. Only the first call has an effect, because the descriptor may later belong to another
         socket."""
-        descriptor, self._descriptor = self._descriptor, None
+        descriptor = self._descriptor
+        self._descriptor = None
         if descriptor is None:
             return
         loop = self.events.get_loop()

@@ -52,16 +52,20 @@ def check_bounds(ops: Sequence[Op], calls: Sequence[Call], initial: float) -> li
     anomalies = []
     for _, returned, call in moments:
         if call.f == "add":
-            down, up = min(call.argument, 0), max(call.argument, 0)
+            down = min(call.argument, 0)
+            up = max(call.argument, 0)
             if returned:
-                certain_down, certain_up = certain_down + down, certain_up + up
+                certain_down = certain_down + down
+                certain_up = certain_up + up
             else:
-                begun_down, begun_up = begun_down + down, begun_up + up
+                begun_down = begun_down + down
+                begun_up = begun_up + up
         elif not returned:
             certain[call.invoked] = (certain_down, certain_up)
         else:
             down, up = certain.pop(call.invoked)
-            low, high = initial + up + begun_down, initial + down + begun_up
+            low = initial + up + begun_down
+            high = initial + down + begun_up
             if not low <= call.result <= high:
                 anomalies.append(_anomaly(ops, call, low, high))
     return anomalies
@@ -69,7 +73,8 @@ def check_bounds(ops: Sequence[Op], calls: Sequence[Call], initial: float) -> li
 
 def _anomaly(ops: Sequence[Op], read: Call, low: float, high: float) -> Anomaly:
     assert read.returned is not None
-    first, last = ops[read.invoked].index, ops[read.returned].index
+    first = ops[read.invoked].index
+    last = ops[read.returned].index
     text = f"the read at index {first} to {last} gave {read.result}, which is not between {low} and {high}"
     return Anomaly("out-of-bounds", text, (first, last))
 

@@ -59,7 +59,8 @@ def check_ring(successor: Mapping[int, int], keys: int) -> str:
     if sorted(successor) != list(range(keys)):
         missing = sorted(key for key in range(keys) if key not in successor)
         return f"ring of {len(successor)} keys instead of {keys}, missing {missing}"
-    at, length = successor[0], 1
+    at = successor[0]
+    length = 1
     while at != 0 and length <= keys:
         if at not in successor:
             return f"ring leaves the keys at {at}"

@@ -206,7 +206,8 @@ class _Sweep:
     def _return(self, current: _Configurations, i: int) -> _Configurations | None:
         """The configurations in which call i took effect; None when the bounds are reached."""
         bit = self.pending[i]
-        following, visited = _Configurations(), _Configurations()
+        following = _Configurations()
+        visited = _Configurations()
         stack: list[tuple[Hashable, int, int]] = []
         for (state, done), sets in current.used.items():
             for used in sets:
@@ -237,7 +238,8 @@ class _Sweep:
         following: _Configurations,
     ) -> None:
         """Let i take effect from here if it fits, and push where any other pending call leads."""
-        calls, step = self.calls, self.step
+        calls = self.calls
+        step = self.step
         moves = []
         for j, bit in self.pending.items():
             if done & bit:
@@ -297,13 +299,15 @@ class _Entries:
             at = entry
 
     def lift(self, entry: int) -> None:
-        after, before = self.next[entry], self.previous[entry]
+        after = self.next[entry]
+        before = self.previous[entry]
         self.next[before] = after
         if after != -1:
             self.previous[after] = before
 
     def unlift(self, entry: int) -> None:
-        after, before = self.next[entry], self.previous[entry]
+        after = self.next[entry]
+        before = self.previous[entry]
         self.next[before] = entry
         if after != -1:
             self.previous[after] = entry
@@ -327,7 +331,9 @@ class _Search:
         self.stuck: Call | None = None
 
     def run(self, initial: Hashable, steps_max: int) -> Judgement:
-        calls, step, twins = self.calls, self.step, self.twins
+        calls = self.calls
+        step = self.step
+        twins = self.twins
         returns_left = len(calls) - len(self.unknown)
         seen: set[tuple[int, Hashable]] = set()
         seen_max = MEMORY_BYTES_MAX // (_ENTRY_BYTES + len(calls) // 8)
@@ -354,7 +360,8 @@ class _Search:
                     seen.add(key)
                     self._do(i, state)
                     returns_left -= i not in self.rank
-                    state, i = after, -1
+                    state = after
+                    i = -1
             i = self._after(i)
         return Judgement(None)
 

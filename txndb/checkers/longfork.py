@@ -126,7 +126,8 @@ def _forks(reads: Sequence[Read]) -> tuple[list[tuple[Read, Read]], bool]:
 
 
 def _fork(a: Read, b: Read, names: dict[int, Hashable]) -> Anomaly:
-    only_a, only_b = a.seen & b.keys & ~b.seen, b.seen & a.keys & ~a.seen
+    only_a = a.seen & b.keys & ~b.seen
+    only_b = b.seen & a.keys & ~a.seen
     x, y = (show(names[mask & -mask]) for mask in (only_a, only_b))
     text = f"T{a.index} saw the write of key {x} and not that of {y}; T{b.index} saw that of {y} and not that of {x}"
     return Anomaly("long-fork", text, (a.index, b.index))

@@ -86,7 +86,8 @@ def judge(ops: Sequence[Op], name: str, options: Options | None = None) -> Verdi
     Raises: `KeyError` for a name that is none, `HistoryError` for a history that is not of this model.
     """
     name = ALIASES.get(name, name)
-    model, options = MODELS[name], options or Options()
+    model = MODELS[name]
+    options = options or Options()
     if not ops or not model.reads:
         return model.check(ops, options)
     apart = model.whole(with_keys_split(ops, reads=model.reads, wanted=options.keyed))

@@ -80,11 +80,14 @@ def _answered(call: Call) -> bool:
 def _row(op: Op, value: Any) -> _Row:
     fields = dict(value) if _is_object(value) else None
     if fields is not None:
-        val, sts = fields.get("val"), fields.get("sts")
+        val = fields.get("val")
+        sts = fields.get("sts")
     elif isinstance(value, tuple) and len(value) >= _ROW_FIELDS_MIN:
-        val, sts = value[0], value[1]
+        val = value[0]
+        sts = value[1]
     else:
-        val, sts = value, None
+        val = value
+        sts = None
     if isinstance(val, bool) or not isinstance(val, int):
         raise HistoryError(f"operation {op.index}: {short(value)} is neither a number nor a row with one")
     try:

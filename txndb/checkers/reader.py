@@ -67,7 +67,8 @@ def _operation(where: str, raw: Any, index_min: int) -> Op | None:
     for field in ("process", "type"):
         if field not in raw:
             raise HistoryError(f"{where}: an operation without {field!r}")
-    process, kind = raw["process"], _name(raw["type"])
+    process = raw["process"]
+    kind = _name(raw["type"])
     if kind not in _TYPES:
         raise HistoryError(f"{where}: type {kind!r} is none of {', '.join(_TYPES)}")
     if not isinstance(process, int) or isinstance(process, bool):

@@ -177,7 +177,8 @@ def _order(ops: Sequence[Op], elements: dict[Hashable, Element], reads: Sequence
     ordered = sorted(reads, key=lambda read: len(read.elements))
     for before, after in itertools.pairwise(ordered):
         if not before.elements <= after.elements:
-            first, second = min(before.elements - after.elements, key=repr), after.elements - before.elements
+            first = min(before.elements - after.elements, key=repr)
+            second = after.elements - before.elements
             text = (
                 f"the reads at index {ops[before.call.invoked].index} and {ops[after.call.invoked].index} fit in no "
                 f"order: only the first has {short(first)}"

@@ -16,8 +16,14 @@ from txndb.checkers.verdict import Anomaly
 
 OPERATIONS_MAX = 40
 """The operations that the anomaly names are preferred, then those that end last."""
-_COLUMN_PX, _ROW_PX, _BAR_PX, _LEFT_PX, _TOP_PX, _CHAR_PX = 64, 34, 24, 110, 44, 7
-_NAMED, _OVERLAPPING = ("#f7d9d4", "#a61e1e"), ("#e8eef5", "#1f5f99")
+_COLUMN_PX = 64
+_ROW_PX = 34
+_BAR_PX = 24
+_LEFT_PX = 110
+_TOP_PX = 44
+_CHAR_PX = 7
+_NAMED = ("#f7d9d4", "#a61e1e")
+_OVERLAPPING = ("#e8eef5", "#1f5f99")
 
 Span = tuple[Op, Op | None]
 """An operation's invocation, and its completion if that is known."""

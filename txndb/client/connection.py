@@ -85,7 +85,8 @@ class ConnectionState:
     @property
     def notices(self) -> list[str]:
         """The server's notices since the last access, each as "SEVERITY:  text"."""
-        pending, self._session.wire.notices = self._session.wire.notices, []
+        pending = self._session.wire.notices
+        self._session.wire.notices = []
         return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in pending]
 
     @property

@@ -18,8 +18,11 @@ from txndb.sqlstate import SqlState
 
 RawRows = list[list[bytes | None]]
 
-_NUMERIC, _TIMESTAMPTZ, _INTERVAL = 1700, 1184, 1186
-_DIGITS_128, _DIGITS_256 = 38, 76
+_NUMERIC = 1700
+_TIMESTAMPTZ = 1184
+_INTERVAL = 1186
+_DIGITS_128 = 38
+_DIGITS_256 = 76
 _DAY_US: Final = 86_400_000_000
 _CAST_ONLY: Final = frozenset((16, 17, 20, 21, 23, 25, 700, 701, 1042, 1043))
 _DAYS: Final = (-730_118, 2_921_938)
@@ -140,7 +143,8 @@ def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
 def converted_table(columns: tuple[Column, ...], internal: Any) -> Any:
     """Return what `arrow_table` would, from an Arrow table of a node's internal values and without making rows. Return
     None if a type or a value needs the rows."""
-    arrow, compute = _library("pyarrow", "arrow"), _library("pyarrow.compute", "arrow")
+    arrow = _library("pyarrow", "arrow")
+    compute = _library("pyarrow.compute", "arrow")
     try:
         arrays = [_converted(arrow, compute, *pair) for pair in zip(columns, internal.columns, strict=True)]
     except (ValueError, arrow.ArrowException):

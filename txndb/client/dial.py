@@ -143,7 +143,8 @@ class TcpDialer:
                     raise
                 failure = more_telling(failure, error)
             else:
-                self._first, self._opened = index, True
+                self._first = index
+                self._opened = True
                 return wire
         assert failure is not None
         raise failure
@@ -162,7 +163,8 @@ class TcpDialer:
                 raise (refusal if "pg_hba.conf" in error.message else error) from None
 
     async def _log_in(self, index: int, encrypted: bool, settings: dict[str, str], waiter: Waiter) -> Wire:
-        target, host = self._target, self._target.hosts[index]
+        target = self._target
+        host = self._target.hosts[index]
         transport = await waiter.call(lambda: _open_transport(index, target, encrypted), Transport.close)
         wire = Wire(
             transport.sock,
@@ -258,7 +260,8 @@ class EmbeddedDialer:
     def close(self) -> None:
         """Release the node, and stop it if no other connection uses it."""
         with self._lock:
-            shared, self._shared = self._shared, None
+            shared = self._shared
+            self._shared = None
             if shared is None:
                 return
             shared.users -= 1

@@ -24,7 +24,8 @@ class HandedRows:
     def __init__(self, rows: ArrowRows, encode: Callable[[Any], bytes]) -> None:
         self.table = rows.table
         """The values in the node's internal representation."""
-        self._rows, self._encode = rows, encode
+        self._rows = rows
+        self._encode = encode
         self._first = -1
         self._chunk: list[RawRow] = []
 
@@ -48,5 +49,6 @@ class HandedRows:
         if first != self._first:
             data = self._encode(self._rows[first : first + CHUNK_ROWS])
             messages: list[Any] = backend.BackendParser().feed(data)
-            self._first, self._chunk = first, [message.values for message in messages]
+            self._first = first
+            self._chunk = [message.values for message in messages]
         return self._chunk

@@ -87,12 +87,14 @@ class Login:
 
     def _begin(self, offered: list[bytes]) -> bytes:
         if self._end_point and b"SCRAM-SHA-256-PLUS" in offered:
-            mechanism, header = b"SCRAM-SHA-256-PLUS\0", b"p=tls-server-end-point,,"
+            mechanism = b"SCRAM-SHA-256-PLUS\0"
+            header = b"p=tls-server-end-point,,"
             self._binding = header + self._end_point
         elif self._must_bind:
             raise _unbound()
         else:
-            mechanism, header = b"SCRAM-SHA-256\0", b"y,," if self._end_point else b"n,,"
+            mechanism = b"SCRAM-SHA-256\0"
+            header = b"y,," if self._end_point else b"n,,"
             self._binding = header
         return mechanism + len(header + self._first).to_bytes(4) + header + self._first
 

@@ -146,7 +146,8 @@ class ProtocolSession:
         wire = self.wire
         with self._track_loss(wire, self.status != "I"):
             await wire.await_notification(timeout_s)
-        arrived, wire.notifications = wire.notifications, []
+        arrived = wire.notifications
+        wire.notifications = []
         return arrived
 
     # transactions
@@ -310,7 +311,8 @@ class ProtocolSession:
             adapted = [adapt(value) for value in values]
             if len(batch) == BATCH_ROWS:
                 if own and not answers:
-                    begin, extra = _BEGIN, 1
+                    begin = _BEGIN
+                    extra = 1
                 answers += await self._roundtrip(wire, begin + b"".join(batch) + frontend.SYNC, extra)
                 begin, extra = self._begin(wire)
                 batch = []

@@ -83,7 +83,8 @@ class Results(Generic[C]):
         """Go to the next statement's result; None when there is none."""
         self._open()
         if not self._answers:
-            self._rows, self._columns = [], None
+            self._rows = []
+            self._columns = None
             return None
         self._next_answer()
         return True
@@ -97,8 +98,12 @@ class Results(Generic[C]):
         self._open()
 
     def _forget(self) -> None:
-        self._answers, self._rows, self._columns, self._tag = [], [], None, ""
-        self._rowcount, self._at = -1, 0
+        self._answers = []
+        self._rows = []
+        self._columns = None
+        self._tag = ""
+        self._rowcount = -1
+        self._at = 0
 
     def _next_answer(self) -> None:
         self._at = 0

@@ -347,7 +347,8 @@ class Wire:
 
     async def end_copy(self) -> None:
         """Cancel a half-read COPY … TO STDOUT, if there is one, and resynchronise."""
-        reader, self._copying = self._copying, None
+        reader = self._copying
+        self._copying = None
         if reader is not None:
             await self._cancel_and_drain(reader)
 

@@ -323,7 +323,8 @@ class NodeLeases:
             assert isinstance(found, UserLease)
             if found.catalog is not lease.catalog and lease.uses(write_set(lease.catalog, found.catalog)):
                 raise RetryError(CHANGED)
-            found.noted, found.planned = lease.noted, lease.planned
+            found.noted = lease.noted
+            found.planned = lease.planned
             return found
         if lease.held is before and before.number == number:
             raise RetryError(CHANGED)
@@ -424,7 +425,8 @@ class NodeLeases:
 
     def _start_acquiring(self, age: Age | None) -> asyncio.Task[None]:
         task: asyncio.Task[None] = self._node.spawn(self._acquire(age), "catalog lease")
-        self._acquiring, self._acquiring_age = task, age
+        self._acquiring = task
+        self._acquiring_age = age
         self._begun_age = self._oldest_waiter = None
         task.add_done_callback(self._on_acquired)
         return task
@@ -488,7 +490,8 @@ class NodeLeases:
             return
         self._installed = row.number
         self.acquired_count += 1
-        before, self._held = self._held, HeldLease(catalog, row.number, at, row.expiry)
+        before = self._held
+        self._held = HeldLease(catalog, row.number, at, row.expiry)
         self._end_for_changes(self._held)
         if before is not None:
             self._superseded[before] = before.users
@@ -508,7 +511,8 @@ class NodeLeases:
         if held is None or held.catalog.version != version:
             return False
         if row.number > self._revoked_up_to:
-            held.number, held.not_after = row.number, row.expiry
+            held.number = row.number
+            held.not_after = row.expiry
             self._installed = row.number
             self._end_for_changes(held)
             if held in self._draining:  # the DDL that revoked it has lost (invariant 6)
@@ -729,7 +733,8 @@ class NodeLeases:
                 raise InternalError(
                     f"catalog leases, invariant 1: number {held.number} was ended for {use}, and is used"
                 )
-        begun, waiter = self._begun_age, self._oldest_waiter
+        begun = self._begun_age
+        waiter = self._oldest_waiter
         if self._acquiring is not None and begun and waiter and begun > (waiter[0], waiter[1] + b"\0"):
             raise InternalError(
                 f"catalog leases, invariant 3: one is taken at the age {begun}, and {waiter} waits for it"

@@ -46,7 +46,8 @@ class FollowerReads:
         is_past = request.at < node.clock.earliest() - make_timestamp(PAST_US)
         if is_past:
             self._request_closing(here)
-        answer, slot = None, node.store.slots.get(here.range_id)
+        answer = None
+        slot = node.store.slots.get(here.range_id)
         if slot is not None:
             answer = slot.replica.read_closed(request)
         elif is_past and (near := self._nearest(here)):
@@ -67,7 +68,8 @@ class FollowerReads:
     async def newest(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
         """The newest timestamp at which these keys can be read without a leaseholder."""
         node = self._node
-        at, deadline_us = node.clock.earliest(), node.sender.deadline_us()
+        at = node.clock.earliest()
+        deadline_us = node.sender.deadline_us()
         for start, end in spans:
             while start < end:
                 here = await node.sender.route(start, deadline_us)
@@ -92,7 +94,8 @@ class FollowerReads:
         return None if nearest is None else nearest.node
 
     def _request_closing(self, here: RangeDescriptor) -> None:
-        node, now_us = self._node, self._node.env.time.monotonic_us()
+        node = self._node
+        now_us = self._node.env.time.monotonic_us()
         due = now_us - self._reminded_us.get(here.range_id, -REMIND_US) >= REMIND_US
         if due and len(here.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
             self._reminded_us[here.range_id] = now_us

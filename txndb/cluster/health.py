@@ -60,7 +60,8 @@ class Health:
 
     def present(self) -> set[NodeId]:
         """Return the members that are not away."""
-        node, now_us = self._node, self._node.env.time.monotonic_us()
+        node = self._node
+        now_us = self._node.env.time.monotonic_us()
         connected_us = self._connected_us
         if connected_us.keys() != node.live_peers.keys():
             connected_us = self._connected_us = {
@@ -81,8 +82,10 @@ class Health:
         return self._judged
 
     def _judge_ranges(self, present: set[NodeId]) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
-        policy, machines = self._node.policy, count_machines(self._node.all_members())
-        stopped, short = [], []
+        policy = self._node.policy
+        machines = count_machines(self._node.all_members())
+        stopped = []
+        short = []
         judged: dict[object, tuple[bool, int]] = {}
         for one in self._node.sender.cache.descriptors():
             voters = (one.replicas, one.outgoing)
@@ -133,7 +136,8 @@ class Health:
         """Log changes of the cluster's health for as long as the node runs."""
         while True:
             await asyncio.sleep(LOOK_S)
-            before, self.troubles = self.troubles, self._troubles()
+            before = self.troubles
+            self.troubles = self._troubles()
             for name, over in _OVER.items():
                 if self.troubles.get(name) != before.get(name):
                     self._node.env.event(self.troubles.get(name, over))
@@ -142,7 +146,8 @@ class Health:
             self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
-        present, (stopped, short) = self.present(), self.ranges()
+        present = self.present()
+        (stopped, short) = self.ranges()
         away = ", ".join(
             f"node {m.node} ({m.address})" for m in self._node.all_members() if m.node not in present
         )
@@ -165,10 +170,12 @@ class Health:
             self._node.env.event(f"leases lost: {store.leases_lost - self._lost}")
         if store.elections_won > self._elections:
             self._node.env.event(f"elections won: {store.elections_won - self._elections}")
-        self._elections, self._lost = store.elections_won, store.leases_lost
+        self._elections = store.elections_won
+        self._lost = store.leases_lost
 
     def metrics(self) -> dict[str, float]:
-        node, (stopped, short) = self._node, self.ranges()
+        node = self._node
+        (stopped, short) = self.ranges()
         return {
             "txndb_members_away": len({one.node for one in node.all_members()} - self.present()),
             "txndb_ranges_without_quorum": len(stopped),

@@ -191,7 +191,8 @@ class Node:
         identity = msgspec.structs.replace(identity, incarnation=identity.incarnation + 1)
         save_identity(self.engine, identity, birth)
         await env.engine_io.run(self.engine.sync)
-        self.node, self.cluster_id = identity.node, identity.cluster_id
+        self.node = identity.node
+        self.cluster_id = identity.cluster_id
         self.incarnation = identity.incarnation
         self.calls.begin(identity.incarnation)
         self._identity = identity
@@ -320,7 +321,8 @@ class Node:
     async def _until_serving(self) -> None:
         """Wait until range 1 answers, after which the node can find and serve everything, and until its clock can be
         trusted, which may be synchronized only some time after the machine's start."""
-        key, answer = b"\x08", None
+        key = b"\x08"
+        answer = None
         while not isinstance(answer, api.Description):  # any other answer has corrected the route
             if self.retired.is_set():
                 raise decommissioned(self.node)
@@ -574,7 +576,8 @@ class Node:
         if item.share is None:
             self._serve_request(sender, item)
             return
-        scheduler, kind = self.scheduler, type(item.request)
+        scheduler = self.scheduler
+        kind = type(item.request)
         tenant = scheduler.tenant(item.share)
         if kind in (api.Scan, api.SnapshotScan) and not scheduler.may_run(tenant):
             if tenant.has_long_queue:

@@ -72,7 +72,8 @@ class QuorumRecovery:
                 f"node {strangers[0]} cannot be lost: this is node {identity.node}, the others are {known}"
             )
         self.node = identity.node
-        self._engine, self._chosen = engine, chosen
+        self._engine = engine
+        self._chosen = chosen
         self._lost = {
             *lost,
             *(one for one, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
@@ -88,7 +89,8 @@ class QuorumRecovery:
 
     def findings(self) -> list[UnavailableRange]:
         """List the ranges without a quorum. This changes nothing."""
-        index, found = self._index(), []
+        index = self._index()
+        found = []
         for range_id, replica_id in self._log.replicas():
             state = RangeState.load(self._engine, RangeId(range_id))
             if state is not None and not self._has_quorum(self._config_of(state)):

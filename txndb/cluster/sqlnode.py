@@ -56,13 +56,15 @@ class SqlNode:
     """Connects the SQL layer to its node, and is the `Admin` of its sessions."""
 
     def __init__(self, node: NodeRole, placement: Placement, follower_reads: FollowerReads) -> None:
-        self._node, self._detector = node, placement.store_pool.detector
+        self._node = node
+        self._detector = placement.store_pool.detector
         self.control = Control(node, placement, follower_reads)
         self._collecting = self._started = False
         self._bucket_starts: set[bytes] = set()
         """The buckets that are known to begin a range."""
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
-        rand, time = node.env.rand, node.env.time
+        rand = node.env.rand
+        time = node.env.time
         virtual = system_schemas()
         self.leases = NodeLeases(node, self._load_catalog)
         self.services = SqlServices(
@@ -164,7 +166,8 @@ class SqlNode:
 
     async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
-        sender, found = self._node.sender, []
+        sender = self._node.sender
+        found = []
         while start < end:
             told = await sender.describe(start, sender.deadline_us())
             found.append(RangeSize(told.descriptor.start, told.descriptor.end, told.bytes))
@@ -204,7 +207,8 @@ class SqlNode:
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
         """Let the ranges of a dropped table or index be merged away, and remove a dropped table's zone."""
-        node, start = self._node, index_prefix(table_id, index_id)
+        node = self._node
+        start = index_prefix(table_id, index_id)
         if node.version_in_use < Since.PLACEMENT:
             return
         ranges = await self.ranges(start, prefix_end(start))

@@ -24,7 +24,9 @@ class StatisticsPeers:
     """Runs the refresher, tells other nodes when statistics were stored, and collects their statements."""
 
     def __init__(self, node: NodeRole, services: SqlServices, detector: FailureDetector) -> None:
-        self._node, self._services, self._detector = node, services, detector
+        self._node = node
+        self._services = services
+        self._detector = detector
         target = int(Settings(services.settings).get("default_statistics_target"))
         self.refresher = Refresher(
             services.statistics, node, node.env.time.monotonic_us, node.env.event, target, services.scheduler
@@ -43,7 +45,8 @@ class StatisticsPeers:
         """Called about once a second."""
         peers = list(self._node.live_peers)
         if peers != self._peers:  # a node may have stopped between storing statistics and announcing them
-            self._peers, self.refresher.is_behind = peers, True
+            self._peers = peers
+            self.refresher.is_behind = True
         self._maybe_tell()
         self.refresher.on_time()
 

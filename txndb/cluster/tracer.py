@@ -52,7 +52,8 @@ class Tracer:
         return msgspec.msgpack.encode(self._here(statement, on))
 
     def _here(self, statement: int, on: bool) -> list[Span]:
-        store, time = self._node.store, self._node.env.time
+        store = self._node.store
+        time = self._node.env.time
         if on:
             store.recorder = store.recorder or Recorder(self._node.node, time.wall_us)
             self._traced[statement] = store.recorder, time.monotonic_us()

@@ -19,12 +19,14 @@ class ActivityPages:
     """Renders the pages. `log` holds this node's most recent log lines, which other nodes may ask for."""
 
     def __init__(self, node: Node, log: Iterable[str]) -> None:
-        self._node, self._log = node, log
+        self._node = node
+        self._log = log
         node.member_calls.answer(_LOG, int, self._on_log)
 
     async def sessions(self, query: Query) -> object:
         survey = await self._node.sql.services.sessions.survey()
-        now_us, by_pid = self._node.env.time.wall_us(), {one.process_id: one for one in survey.sessions}
+        now_us = self._node.env.time.wall_us()
+        by_pid = {one.process_id: one for one in survey.sessions}
         pairs = [(pid, other) for pid, others in survey.blocking().items() for other in others]
         waits = [
             (
@@ -50,7 +52,8 @@ class ActivityPages:
         ]
         wait_heads = ">pid", "*statement", ">running for", ">blocked by", "which is"
         heads = ">pid", "user", "application", "state", ">transaction age", "*last statement"
-        title, note = f"Sessions of all nodes ({len(by_pid):,})", "The oldest transaction comes first."
+        title = f"Sessions of all nodes ({len(by_pid):,})"
+        note = "The oldest transaction comes first."
         return (
             table("Lock waits", wait_heads, waits, "No session is waiting for a lock."),
             table(title, heads, rows, "No client is connected.", note=note),

@@ -17,7 +17,8 @@ class BackgroundRead:
     """A background read that stores its result. It never runs twice at once."""
 
     def __init__(self, node: Node, read: Callable[[], Awaitable[None]]) -> None:
-        self._node, self._read = node, read
+        self._node = node
+        self._read = read
         self._task: asyncio.Task[None] | None = None
 
     async def refresh(self) -> None:

@@ -33,7 +33,8 @@ class CatalogReader:
         self._catalog = Catalog(0, ())
         self._sizes: dict[int, TableSize] = {}
         self._measured_us: dict[int, int] = {}
-        self._loading, self._measuring = BackgroundRead(node, self._load), BackgroundRead(node, self._measure)
+        self._loading = BackgroundRead(node, self._load)
+        self._measuring = BackgroundRead(node, self._measure)
 
     async def catalog(self) -> Catalog:
         await self._loading.refresh()
@@ -52,7 +53,8 @@ class CatalogReader:
     async def _measure(self) -> None:
         """Measure the tables whose sizes are oldest. This reads the first entries of each index."""
         tables = stored_tables(self._catalog)
-        now_us, service = self._node.env.time.monotonic_us, self._node.sql.services.statistics
+        now_us = self._node.env.time.monotonic_us
+        service = self._node.sql.services.statistics
         never_us = now_us() - _REMEASURE_US
         self._measured_us = {table.id: self._measured_us.get(table.id, never_us) for table in tables}
         self._sizes = {key: size for key, size in self._sizes.items() if key in self._measured_us}

@@ -74,7 +74,8 @@ def _time_axis(window: Window) -> list[Html]:
 
 
 def _path(line: Line, top: float, *, is_filled: bool) -> Html:
-    strokes, areas = [], []
+    strokes = []
+    areas = []
     for is_gap, run in groupby(enumerate(line.values), lambda point: point[1] is None):
         if not is_gap:
             points = [(x, 100 - 100 * (value or 0) / top) for x, value in run]

@@ -34,11 +34,9 @@ class Console:
     def __init__(self, node: Node, log: Iterable[str], metrics: Metrics) -> None:
         self._node = node
         reader = CatalogReader(node)
-        data, statements, activity = (
-            DataPages(node, reader),
-            StatementPages(node, reader),
-            ActivityPages(node, log),
-        )
+        data = DataPages(node, reader)
+        statements = StatementPages(node, reader)
+        activity = ActivityPages(node, log)
         self._pages: dict[str, Callable[[Query], Awaitable[object]]] = {
             "overview": Overview(node, metrics).page,
             "tables": data.tables,
@@ -53,7 +51,8 @@ class Console:
 
     async def page(self, name: str, options: Mapping[str, str]) -> str:
         """Render one of `PAGES`, with the options from its URL."""
-        node, content = self._node, await self._pages[name](Query(options))
+        node = self._node
+        content = await self._pages[name](Query(options))
         why = node.health.why_not_serving()
         serving = state(f"not serving: {why}", "bad") if why else ""
         troubles = [tag("li", text[:1].upper() + text[1:]) for text in node.health.troubles.values()]

@@ -91,11 +91,13 @@ class DataPages:
     """Renders the pages from what the leaders of ranges report, and from this node's range cache."""
 
     def __init__(self, node: Node, reader: CatalogReader) -> None:
-        self._node, self._reader = node, reader
+        self._node = node
+        self._reader = reader
 
     async def _ranges(self) -> list[_Range]:
         """Return all ranges in key order. No range is woken for this."""
-        node, leaders = self._node, dict[RangeId, ReplicaReport]()
+        node = self._node
+        leaders = dict[RangeId, ReplicaReport]()
         led = (one for part in await collect_inventories(node) for one in part.held if one.leads)
         leaders.update((one.range_id, one) for one in sorted(led, key=lambda one: one.term))
         descriptors = node.cache.descriptors()
@@ -108,15 +110,18 @@ class DataPages:
         return [_Range(one, leaders.get(one.range_id), health.get(one.range_id, 2)) for one in descriptors]
 
     async def tables(self, query: Query) -> object:
-        catalog, statistics = await self._reader.catalog(), self._node.sql.services.statistics.cache
-        stored, ranges = stored_tables(catalog), await self._ranges()
+        catalog = await self._reader.catalog()
+        statistics = self._node.sql.services.statistics.cache
+        stored = stored_tables(catalog)
+        ranges = await self._ranges()
         sizes = await self._reader.sizes()
         tables = [
             _Table(one, statistics.summary(one.id).rows, sizes.get(one.id), _ranges_of_table(ranges, one.id))
             for one in stored
         ]
         tables.sort(key=_TABLE_ORDERS[query.choice("sort", _TABLE_ORDERS)])
-        (shown, pages), largest = query.paginate(tables), max(map(sum, sizes.values()), default=0)
+        (shown, pages) = query.paginate(tables)
+        largest = max(map(sum, sizes.values()), default=0)
         rows = [
             (
                 _table_link(one.descriptor),
@@ -136,8 +141,11 @@ class DataPages:
         return table(f"All tables ({len(tables):,})", heads, rows, nothing, note=note, links=links), pages
 
     async def ranges(self, query: Query) -> object:
-        catalog, ranges = await self._reader.catalog(), await self._ranges()
-        tables, title, back = stored_tables(catalog), "All ranges", Html()
+        catalog = await self._reader.catalog()
+        ranges = await self._ranges()
+        tables = stored_tables(catalog)
+        title = "All ranges"
+        back = Html()
         if table_id := query.number("table"):
             ranges = list(_ranges_of_table(ranges, table_id)) if catalog.by_id(table_id) else []
             title = f"Ranges of {name_of(catalog, table_id)}"
@@ -188,7 +196,8 @@ class DataPages:
         return table("Hot ranges", heads, rows, "No range is getting requests.", note=note)
 
     async def copies(self, query: Query) -> object:
-        catalog, columnar = await self._reader.catalog(), self._node.sql.columnar
+        catalog = await self._reader.catalog()
+        columnar = self._node.sql.columnar
         shown, pages = query.paginate(
             sorted(await columnar.reports(), key=lambda one: (one.table_id, one.node))
         )

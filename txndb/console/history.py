@@ -85,17 +85,20 @@ def percentile_us(histogram: Sequence[int], share: float) -> float | None:
         return None
     rank = share * sums[-1]
     bucket = bisect_left(sums, rank)
-    low, high = BOUNDS_US[bucket - 1] if bucket else 0, BOUNDS_US[min(bucket, len(BOUNDS_US) - 1)]
+    low = BOUNDS_US[bucket - 1] if bucket else 0
+    high = BOUNDS_US[min(bucket, len(BOUNDS_US) - 1)]
     return high - (high - low) * (sums[bucket] - rank) / histogram[bucket]
 
 
 def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
     """Combine one node's samples into at most one for each step of the window."""
-    found, ends_us = [], window.ends_us
+    found = []
+    ends_us = window.ends_us
     for end_us, group in groupby(samples, lambda one: -(-one.end_us // window.step_us) * window.step_us):
         if end_us in ends_us:
             _, seconds, durations, *columns = zip(*map(msgspec.structs.astuple, group), strict=True)
-            counters, gauges = columns[: len(_COUNTERS)], columns[len(_COUNTERS) :]
+            counters = columns[: len(_COUNTERS)]
+            gauges = columns[len(_COUNTERS) :]
             values = (*map(sum, counters), *(column[-1] for column in gauges))
             found.append(Sample(end_us, sum(seconds), add_histograms(durations), *values))
     return found
@@ -105,7 +108,8 @@ class History:
     """The samples that one node keeps: its own, and the copies that other nodes have sent."""
 
     def __init__(self, node: Node, metrics: Metrics) -> None:
-        self._node, self._metrics = node, metrics
+        self._node = node
+        self._metrics = metrics
         self._samples: dict[NodeId, deque[Sample]] = {}
         node.member_calls.answer(_KEEP, tuple[NodeId, Sample], self._keep)
         node.spawn(self._record(), "console history")
@@ -127,7 +131,8 @@ class History:
         return node.env.time.monotonic_us(), node.sql.services.statements.durations[:], self._metrics()
 
     async def _record(self) -> None:
-        node, wall_us = self._node, self._node.env.time.wall_us
+        node = self._node
+        wall_us = self._node.env.time.wall_us
         began_us, histogram, metrics = self._totals()
         while True:
             # The wait is at least a second, as a timer may fire early, and rates over an instant mean little.

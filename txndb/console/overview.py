@@ -96,13 +96,16 @@ class Overview:
     """Renders the overview, and answers the other nodes' requests for it."""
 
     def __init__(self, node: Node, metrics: Metrics) -> None:
-        self._node, self._metrics = node, metrics
+        self._node = node
+        self._metrics = metrics
         self._history = History(node, metrics)
         self._started_us = node.env.time.monotonic_us()
         node.member_calls.answer(_REPORT, Window, self._report)
 
     async def _report(self, window: Window) -> NodeReport:
-        node, metrics, why = self._node, self._metrics(), self._node.health.why_not_serving()
+        node = self._node
+        metrics = self._metrics()
+        why = self._node.health.why_not_serving()
         return NodeReport(
             samples=await self._history.read(window),
             uptime_us=node.env.time.monotonic_us() - self._started_us,
@@ -119,7 +122,8 @@ class Overview:
         _, length_s, step_s = _WINDOWS[query.choice("window", _WINDOWS)]
         window = Window.before(node.env.time.wall_us(), length_s * 10**6, step_s * 10**6)
         reports = await ask_all(node, _REPORT, window, NodeReport)
-        history, by_node = _merge(reports.by_node), query.choice("by", _VIEWS) == "node"
+        history = _merge(reports.by_node)
+        by_node = query.choice("by", _VIEWS) == "node"
         views = node.placement.store_pool.views()
         states = {one: self._states(view, reports.by_node.get(one)) for one, view in views.items()}
         limit = f"The {COLORS} nodes with the highest values. " if by_node and len(history) > COLORS else ""
@@ -184,11 +188,15 @@ class Overview:
         reports: Mapping[NodeId, NodeReport],
         latest: Mapping[NodeId, Sample | None],
     ) -> Html:
-        node, rows = self._node, []
+        node = self._node
+        rows = []
         members = {one.node: one for one in node.all_members()}
         replicas = Counter(holder for one in node.cache.descriptors() for holder in one.nodes())
         for one in sorted(views, key=lambda one: (states[one] == ["decommissioned"], one)):
-            view, member, report, sample = views[one], members.get(one), reports.get(one), latest.get(one)
+            view = views[one]
+            member = members.get(one)
+            report = reports.get(one)
+            sample = latest.get(one)
             labels: list[object] = [(state(name, _STATES[name]), " ") for name in states[one]]
             if report is not None and report.why_not_serving:
                 labels.append(tag("small", report.why_not_serving))

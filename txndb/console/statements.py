@@ -82,7 +82,8 @@ class StatementPages:
     """Renders the pages, and answers the other nodes' requests for them."""
 
     def __init__(self, node: Node, reader: CatalogReader) -> None:
-        self._node, self._reader = node, reader
+        self._node = node
+        self._reader = reader
         self._statements = node.sql.services.statements
         node.member_calls.answer(_COUNTS, bool, self._on_counts)
         node.member_calls.answer(_PLANS, list[StatementKey], self._on_plans)
@@ -123,10 +124,8 @@ class StatementPages:
         }
 
     async def statements(self, query: Query) -> object:
-        catalog, answers = (
-            await self._reader.catalog(),
-            await ask_all(self._node, _COUNTS, True, list[_Entry]),
-        )
+        catalog = await self._reader.catalog()
+        answers = await ask_all(self._node, _COUNTS, True, list[_Entry])
         merged: dict[StatementKey, _Statement] = {}
         for node, entries in answers.by_node.items():
             for entry in entries:
@@ -135,7 +134,8 @@ class StatementPages:
             await asyncio.sleep(0)
         ordered = sorted(merged.values(), key=_ORDERS[query.choice("sort", _ORDERS)], reverse=True)
         shown, pages = query.paginate(ordered, _STATEMENTS_PER_PAGE)
-        plans, total_us = await self._plans(shown), sum(one.counts.total_us for one in ordered)
+        plans = await self._plans(shown)
+        total_us = sum(one.counts.total_us for one in ordered)
         rows = [
             (
                 _with_plan(one.key, plans.get(one.key)),
@@ -148,7 +148,8 @@ class StatementPages:
         ]
         heads = "*statement", ">calls", ">failed", ">rows", ">mean", ">longest", ">total time", "", "database"
         note = "Since each node started, timed until the first rows. Open a statement to see its plan."
-        title, links = f"Statements of all nodes ({len(ordered):,})", query.sort_links(_ORDERS)
+        title = f"Statements of all nodes ({len(ordered):,})"
+        links = query.sort_links(_ORDERS)
         listing = table(title, heads, rows, "No statement has run yet.", note=note, links=links)
         return answers.notice("statements"), listing, pages
 

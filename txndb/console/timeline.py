@@ -103,7 +103,8 @@ class Timeline:
 
     def explain(self) -> None:
         """Give each statement its steps, and each slow or unsuccessful one its likely causes."""
-        spans, slow_us = _SpanIndex(self.spans), self.slow_us
+        spans = _SpanIndex(self.spans)
+        slow_us = self.slow_us
         for one in self.statements:
             own = spans.of(one)
             longest = sorted(own, key=lambda span: span.start_us - span.end_us)[:_STEPS_MAX]
@@ -120,7 +121,8 @@ class Timeline:
         """Name the two largest parts of a statement's time. A call counts without the steps at its target."""
         totals: Counter[str] = Counter()
         served_us: Counter[object] = Counter()
-        covered_us, last_range = statement.start_us, 0
+        covered_us = statement.start_us
+        last_range = 0
         for span in spans:
             if span.kind not in (CALL, SYNC):
                 totals[f"{span.kind} on n{self.lanes[span.node]}, range {span.range_id}"] += (
@@ -135,7 +137,8 @@ class Timeline:
                 is_retry = span.range_id == last_range
                 what = f"pauses between requests to range {last_range}" if is_retry else _OUTSIDE
                 totals[what] += max(0, span.start_us - covered_us)
-                covered_us, last_range = max(covered_us, span.end_us), span.range_id
+                covered_us = max(covered_us, span.end_us)
+                last_range = span.range_id
         totals[_OUTSIDE] += statement.end_us - covered_us
         whole_us = statement.end_us - statement.start_us
         parts = [(what, us) for what, us in totals.most_common(2) if us >= whole_us * _NOTABLE_SHARE]
@@ -147,7 +150,8 @@ class Timeline:
         """Choose the marks that overlap a statement longest. The end of its gateway comes first. An election counts if
         it concerns a range that the statement used, and a short fault if it hit a node that worked for it."""
         lanes = {statement.lane, *(self.lanes[span.node] for span in spans)}
-        ranges, found = {span.range_id for span in spans}, []
+        ranges = {span.range_id for span in spans}
+        found = []
         for index, mark in enumerate(self.marks):
             overlap_us = min(mark.end_us, statement.end_us) - max(mark.start_us, statement.start_us)
             if overlap_us < 0 or mark.kind in _NO_CAUSES:

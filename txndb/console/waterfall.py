@@ -13,7 +13,8 @@ SPANS_SHOWN: Final = 150
 
 def trace_drawing(trace: StatementTrace, span_count: int) -> Html:
     """Draw a bar for each span, in order of time. `span_count` is the number of spans before any were cut off."""
-    whole, rows = trace.spans[0], []
+    whole = trace.spans[0]
+    rows = []
     for span in trace.spans[:SPANS_SHOWN]:
         first, last = trace.place(span)
         bar = tag(

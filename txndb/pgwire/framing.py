@@ -122,7 +122,9 @@ def _transcoding_decoder(
 
 def _joined_bodies(data: bytes, at: int, length_max: int) -> tuple[bytes, int]:
     """Join the bodies of the complete and valid messages of one type from `at` on, and return where they end."""
-    bodies, kind, end = [], data[at], len(data)
+    bodies = []
+    kind = data[at]
+    end = len(data)
     while end - at >= HEADER_BYTES:
         found, length = _unpack_header(data, at)
         stop = at + 1 + length

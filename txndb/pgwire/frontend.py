@@ -223,7 +223,8 @@ def _bind(data: bytes, at: int, stop: int) -> FrontendMessage:
     """Decode Bind, which comes with nearly every statement. The usual formats are recognized without a call."""
     middle = data.index(0, at, stop)
     end = data.index(0, middle + 1, stop)
-    portal, statement = data[at:middle].decode(), data[middle + 1 : end].decode()
+    portal = data[at:middle].decode()
+    statement = data[middle + 1 : end].decode()
     param_formats, at = ((), end + 3) if data[end + 1 : end + 3] == b"\0\0" else _formats(data, end + 1)
     params, at = read_values(data, at, stop)
     result_formats = _USUAL_FORMATS.get(data[at:stop])

@@ -610,7 +610,8 @@ class Raft:
                 or self._transfer_to
                 or last > self._bulk_index + BULK_ENTRIES_MAX
             ):
-                self._next_bulk_us, self._bulk_index = self._now_us + self.options.bulk_us, last
+                self._next_bulk_us = self._now_us + self.options.bulk_us
+                self._bulk_index = last
                 self.bulk_due_us = NEVER_US
             told = True
             for peer in self._peers:
@@ -629,7 +630,8 @@ class Raft:
         Returns False for an up-to-date peer, because no append then carries the commit index to it. (A paused peer
         learns the index when sending resumes.)
         """
-        appends_max, bytes_max = self.options.inflight_appends_max, self.options.inflight_bytes_max
+        appends_max = self.options.inflight_appends_max
+        bytes_max = self.options.inflight_bytes_max
         if peer.next > self.last_index and peer.state is State.REPLICATE:
             return False
         while peer.may_send(appends_max, bytes_max) and self._emit_append(peer):
@@ -875,7 +877,9 @@ class Raft:
         if self.uninitialized:
             self._heartbeat_ack = (message.sender, message.sent_us)
             return
-        prev, prev_term, entries = message.prev_index, message.prev_term, message.entries
+        prev = message.prev_index
+        prev_term = message.prev_term
+        entries = message.entries
         if not _is_well_formed(prev, prev_term, entries, message.term):
             self._malformed()
             return
@@ -1294,8 +1298,10 @@ class Raft:
             self._soft = soft
             soft_state = SoftState(*soft)
         self._applies_later = bool(committed) or soft_state is not None
-        messages, self._messages = self._messages, []
-        snapshots_wanted, self._snapshots_wanted = self._snapshots_wanted, []
+        messages = self._messages
+        self._messages = []
+        snapshots_wanted = self._snapshots_wanted
+        self._snapshots_wanted = []
         return Ready(
             self._ready_number,
             hard_state,

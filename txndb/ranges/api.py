@@ -23,7 +23,9 @@ Span = tuple[bytes, bytes | None]
 Write = tuple[bytes, bytes | None]
 """(key, value), or (key, None) for a deletion."""
 
-COMMITTED, ABORTED, UNKNOWN_TOO_OLD = 1, 2, 3
+COMMITTED = 1
+ABORTED = 2
+UNKNOWN_TOO_OLD = 3
 BLOCK, NOWAIT, SKIP_LOCKED = 0, 1, 2
 """Wait policies, since cluster version 4. With NOWAIT a request is refused with 55P03 where it would wait for a running
 transaction or wound it. With SKIP_LOCKED a `Get` leaves those keys out."""

@@ -37,7 +37,8 @@ class Deadlocks:
     def on_wait(self, entry: LockEntry, now_us: int) -> int:
         """A request of the entry was queued. Start its grace, and break the cycles that it closes here. Returns when to
         call `on_time`, or 0."""
-        locks, due_us = self._locks, 0
+        locks = self._locks
+        due_us = 0
         for waiter in locks.waiters_of(entry):
             if waiter.grace_us and not waiter.since_us:
                 waiter.since_us = now_us
@@ -62,10 +63,12 @@ class Deadlocks:
 
     def on_time(self, now_us: int) -> int:
         """End graces, and send the probes that are due. Returns when to call again, or 0."""
-        locks, expired = self._locks, False
+        locks = self._locks
+        expired = False
         for waiter in [one for one in locks.queue if one.grace_us and one.probe_us <= now_us]:
             if now_us - waiter.since_us >= waiter.grace_us:
-                waiter.grace_us, expired = 0, True
+                waiter.grace_us = 0
+                expired = True
             else:
                 self._schedule(waiter, now_us, self._examine(waiter, may_probe=True))
         if expired:
@@ -76,7 +79,8 @@ class Deadlocks:
     def on_probe(self, probe: Probe) -> None:
         """Follow the waits of the probe's target, which its gateway has said to wait here."""
         locks = self._locks
-        target, origin = locks.entries.get(probe.target.attempt), locks.entries.get(probe.origin.attempt)
+        target = locks.entries.get(probe.target.attempt)
+        origin = locks.entries.get(probe.origin.attempt)
         if target is None:
             return
         reached = self._reached_from(target)
@@ -91,7 +95,8 @@ class Deadlocks:
     def _examine(self, waiter: Waiter, *, may_probe: bool) -> bool:
         """Wound the younger holders from which the waits lead back to this waiter, and probe the others. Returns
         whether there are any others."""
-        entry, spares = waiter.entry, False
+        entry = waiter.entry
+        spares = False
         for holder, key in self._locks.holders(waiter).items():
             if entry.may_wound(holder):
                 reached = self._reached_from(holder)
@@ -129,7 +134,8 @@ class Deadlocks:
     ) -> None:
         """Send a probe to those that may wait in another range. One that is older than the origin has probes of its
         own, and one that is committing waits for no lock (K2)."""
-        age, waiters_of = (origin.age_ts, origin.age_id), self._locks.waiters_of
+        age = (origin.age_ts, origin.age_id)
+        waiters_of = self._locks.waiters_of
         targets = [
             one
             for one in reached

@@ -58,8 +58,10 @@ class DeadSpans:
         last = first
         while last < len(self.spans) and self.spans[last].start <= end:
             other = self.spans[last]
-            start, end = min(start, other.start), max(end, other.end)
-            newest, saves = max(newest, other.newest), saves + other.saves
+            start = min(start, other.start)
+            end = max(end, other.end)
+            newest = max(newest, other.newest)
+            saves = saves + other.saves
             last += 1
         self.spans[first:last] = [DeadSpan(start, end, newest, saves)]
         if len(self.spans) > SPANS_MAX:
@@ -72,7 +74,8 @@ class DeadSpans:
             first -= 1
         last = self._before(highest)
         if first < last:
-            left, right = self.spans[first], self.spans[last - 1]
+            left = self.spans[first]
+            right = self.spans[last - 1]
             parts = (
                 (left.start, min(left.end, lowest), left),
                 (max(right.start, highest + b"\0"), right.end, right),
@@ -92,7 +95,8 @@ class DeadSpans:
             return
         span = self.spans[place]
         rest = DeadSpan(key + b"\0", span.end, span.newest, span.saves // 2)
-        span.end, span.saves = key, span.saves // 2
+        span.end = key
+        span.saves = span.saves // 2
         self.spans[place : place + 1] = [part for part in (span, rest) if part.start < part.end]
         if len(self.spans) > SPANS_MAX:
             self.spans.remove(min(self.spans, key=lambda span: span.saves))

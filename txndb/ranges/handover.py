@@ -94,5 +94,6 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.points = dict(handed.points)
     entry.spans = HeldSpans(handed.spans)
     entry.writes = dict.fromkeys(handed.writes)
-    entry.no_wound, entry.heir = handed.no_wound, handed.heir
+    entry.no_wound = handed.no_wound
+    entry.heir = handed.heir
     return entry

@@ -93,7 +93,8 @@ def same_node(a: ReplicaId, b: ReplicaId) -> bool:
 
 def replicated_spans(descriptor: RangeDescriptor) -> list[tuple[bytes, bytes]]:
     """The engine spans that hold a range's replicated records, apart from its settings and applied state."""
-    prepares, decisions = prepare_prefix(descriptor.range_id), decision_prefix(descriptor.range_id)
+    prepares = prepare_prefix(descriptor.range_id)
+    decisions = decision_prefix(descriptor.range_id)
     return [
         (prepares, prefix_end(prepares)),
         (decisions, prefix_end(decisions)),

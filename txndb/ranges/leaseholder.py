@@ -277,7 +277,8 @@ class Leaseholder:
         its proposal."""
         record = self.state.prepares.get(entry.attempt)
         if record is not None:
-            entry.state, entry.bound = EntryState.PREPARED, record.bound
+            entry.state = EntryState.PREPARED
+            entry.bound = record.bound
             entry.writes = dict.fromkeys(key for key, _ in record.writes)
         elif entry.state in (EntryState.PREPARED, EntryState.PROPOSED):
             if entry.heir is not None:
@@ -300,7 +301,8 @@ class Leaseholder:
     def stop(self) -> None:
         """End the term, and answer every waiting request (L4). Proposed commands may still commit."""
         self.serving = False
-        no, unknown = self._redirect(), self._redirect(unknown=True)
+        no = self._redirect()
+        unknown = self._redirect(unknown=True)
         self._answer_all(self._waits.all_handles(), no)
         self._answer_all([waiter.handle[0] for waiter in self.locks.waiters()], no)
         for proposal in self._proposals.values():
@@ -308,7 +310,9 @@ class Leaseholder:
         for _, _, handles, _ in self._commit_waits:
             self._answer_all(handles, unknown)
         self._waits.clear()
-        self._commit_waits, self._proposals, self._by_attempt = [], {}, {}
+        self._commit_waits = []
+        self._proposals = {}
+        self._by_attempt = {}
 
     def _redirect(self, *, unknown: bool = False) -> api.NotLeaseholder:
         """Make a redirect. `unknown` means that the request may have been proposed, and may still take effect."""
@@ -375,7 +379,8 @@ class Leaseholder:
         """Record that the gateway has confirmed this attempt."""
         entry = self.locks.entries.get(attempt)
         if entry is not None:
-            entry.asked_us, entry.heard_us = 0, now_us
+            entry.asked_us = 0
+            entry.heard_us = now_us
 
     def drop_dead(self, attempt: AttemptId) -> PreparedAttempt | None:
         """Drop an attempt whose gateway has forgotten it or is dead (K5). An unproposed entry is removed, and the
@@ -510,8 +515,10 @@ class Leaseholder:
     def _drain_locks(self) -> None:
         locks = self.locks
         while locks.wounded or locks.granted:
-            wounded, locks.wounded = locks.wounded, []
-            granted, locks.granted = locks.granted, []
+            wounded = locks.wounded
+            locks.wounded = []
+            granted = locks.granted
+            locks.granted = []
             for entry, waiters in wounded:
                 wounded_by = self._wounded(entry.attempt, "", b"")
                 for waiter in waiters:
@@ -612,7 +619,8 @@ class Leaseholder:
         entry = self._open(request.txn, request.token, request.no_wound)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.keys[0])
-        keys, gather = request.keys, self._reader.gather
+        keys = request.keys
+        gather = self._reader.gather
         if len(keys) < RUN_MIN and request.mode != FREE_ONLY and self.locks.are_unwanted(keys, request.mode):
             self.locks.take(entry, keys, request.mode)
         elif request.wait_policy == api.SKIP_LOCKED or request.mode == FREE_ONLY:
@@ -798,7 +806,8 @@ class Leaseholder:
     def _wait_for_part(self, entry: LockEntry, key: bytes, handle: Handle, request: api.Request) -> None:
         """Park a snapshot read. If it waits for a part of a large transaction that is known to have committed, that
         part is resolved next, out of turn."""
-        attempt, decided = entry.attempt, entry.decided
+        attempt = entry.attempt
+        decided = entry.decided
         prepared = self.state.prepares.get(attempt)
         if decided and prepared is not None and prepared.is_complete:
             wait_us = self.clock.wait_us_until_past(decided)
@@ -1156,7 +1165,8 @@ class Leaseholder:
         if self._split is not None:
             self._waits.for_split(handle, request)
             return None
-        here, latest = self.state.descriptor, self.clock.latest()
+        here = self.state.descriptor
+        latest = self.clock.latest()
         plain: dict[AttemptId, api.Settlement] = {}
         for one in request.settlements:
             prepared = self.state.prepares.get(one.attempt)
@@ -1269,7 +1279,8 @@ class Leaseholder:
 
     def _on_close(self, request: api.Close, handle: Handle) -> api.Response | None:
         now_us = self.clock.source.monotonic_us()
-        began, self._closing_until_us = self._closing_until_us < now_us, now_us + CLOSING_US
+        began = self._closing_until_us < now_us
+        self._closing_until_us = now_us + CLOSING_US
         if began:
             self.close_timestamp()
         return api.Ok()
@@ -1320,7 +1331,8 @@ class Leaseholder:
         return None
 
     def _on_merge(self, request: api.Merge, handle: Handle) -> api.Response | None:
-        here, right = self.state.descriptor, request.right
+        here = self.state.descriptor
+        right = request.right
         if here != request.left:
             return api.Moved([here])
         if right is None:
@@ -1449,7 +1461,8 @@ class Leaseholder:
         if proposal.attempt in self.state.prepares:  # in parts: they are resolved one by one
             if entry is not None:
                 entry.decided = record.at
-            entry, done = None, (b"", b"")
+            entry = None
+            done = (b"", b"")
         answer = api.Outcome(record.status, record.at, record.participants, *done)
         if entry is not None:
             entry.state = EntryState.COMMITTING
@@ -1517,7 +1530,8 @@ class Leaseholder:
         settled = [(self.locks.entries.get(one.attempt), one.at) for one in effect.settled]
         for entry, at in settled:  # all of them first: ending one dispatches requests that may meet another
             if entry is not None:
-                entry.state, entry.bound = EntryState.COMMITTING, at
+                entry.state = EntryState.COMMITTING
+                entry.bound = at
         here = self.state.descriptor
         answer = api.Settled([one.attempt for one in effect.settled], here.start, here.end)
         last = Timestamp(0)

@@ -17,7 +17,8 @@ from itertools import islice
 from operator import lt
 from typing import Final
 
-SHARED, EXCLUSIVE = 1, 2
+SHARED = 1
+EXCLUSIVE = 2
 FREE_ONLY = 3
 """The mode by which gateways of cluster version 3 ask for EXCLUSIVE with the wait policy SKIP_LOCKED."""
 
@@ -73,7 +74,8 @@ def are_ascending(keys: Sequence[bytes]) -> bool:
 
 def _is_run(keys: Sequence[bytes]) -> bool:
     """Whether the keys are ascending numbers of one length, each one more than the one before."""
-    first, last = int.from_bytes(keys[0], "big"), int.from_bytes(keys[-1], "big")
+    first = int.from_bytes(keys[0], "big")
+    last = int.from_bytes(keys[-1], "big")
     if last - first != len(keys) - 1:
         return False
     return len(set(map(len, keys))) == 1 and are_ascending(keys)

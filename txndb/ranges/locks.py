@@ -300,7 +300,8 @@ class LockTable:
 
     def are_unwanted(self, keys: list[bytes], mode: int) -> bool:
         """Whether it is quickly seen that nobody holds these keys in a conflicting mode, or waits for them."""
-        points, spans = self._points, self._span_holders
+        points = self._points
+        spans = self._span_holders
         if spans[EXCLUSIVE] or (points.exclusive and not points.exclusive.keys().isdisjoint(keys)):
             return False
         if mode == EXCLUSIVE and (
@@ -329,7 +330,8 @@ class LockTable:
     def ahead_of(self, request: Waiter) -> Iterator[Waiter]:
         """Yield the older conflicting waiters that must go first (K3). A holder passes the first waiter in its grace
         that it blocks, and with it all later ones, which may be queued behind that one (K9)."""
-        entry, passes_from = request.entry, 0
+        entry = request.entry
+        passes_from = 0
         for place, waiter in enumerate(self.queue):
             if waiter.order >= request.order:
                 return
@@ -363,7 +365,8 @@ class LockTable:
 
     def holders(self, request: Waiter) -> dict[LockEntry, bytes]:
         """Return the other entries whose locks conflict with the request, each with a contended key."""
-        items, exclusive = request.items, self._points.exclusive
+        items = request.items
+        exclusive = self._points.exclusive
         if len(items) == 1 and items[0][1] is None and items[0][0] in exclusive:  # it has no other holder
             found = {exclusive[items[0][0]]: items[0][0]}
         else:
@@ -406,7 +409,8 @@ class LockTable:
     @staticmethod
     def _missing(entry: LockEntry, items: list[Item]) -> list[Item]:
         """The items that no lock of the entry covers yet."""
-        points, spans = entry.points, entry.spans
+        points = entry.points
+        spans = entry.spans
         missing: list[Item] = []
         for item in items:
             start, end, mode = item
@@ -424,7 +428,8 @@ class LockTable:
                 entry.spans.add(start, end, mode)
                 self._span_holders[mode][entry] = None
             elif start not in points:
-                points[start], fresh[mode][start] = mode, None
+                points[start] = mode
+                fresh[mode][start] = None
             elif points[start] < mode:
                 points[start] = mode
                 if start in fresh[SHARED]:
@@ -446,7 +451,8 @@ class LockTable:
         if entry.heir is not None and not entry.resolved and entry.heir.attempt not in self.entries:
             heir = LockEntry(entry.heir, entry.token)
             heir.points, heir.spans = entry.points, HeldSpans(entry.spans)
-            heir.no_wound, heir.heard_us = entry.no_wound, entry.heard_us
+            heir.no_wound = entry.no_wound
+            heir.heard_us = entry.heard_us
         self._remove(entry)
         if heir is not None:
             self.adopt(heir)
@@ -640,7 +646,8 @@ class LockTable:
     def covering_span(self, entry: LockEntry, keys: Sequence[bytes]) -> list[Item]:
         """Return one exclusive span from the first to the last of these ascending keys. Returns no item if another
         entry has a lock there, or if the keys belong to two tables, since others may use the keys in between."""
-        start, end = keys[0], keys[-1] + b"\0"
+        start = keys[0]
+        end = keys[-1] + b"\0"
         if _table_of(start) != _table_of(keys[-1]) or not self.is_free(entry, start, end):
             return []
         return [(start, end, EXCLUSIVE)]
@@ -668,8 +675,12 @@ class LockTable:
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
             twin = LockEntry(entry.txn, entry.token)
-            twin.state, twin.bound, twin.heard_us = entry.state, entry.bound, entry.heard_us
-            twin.decided, twin.no_wound, twin.heir = entry.decided, entry.no_wound, entry.heir
+            twin.state = entry.state
+            twin.bound = entry.bound
+            twin.heard_us = entry.heard_us
+            twin.decided = entry.decided
+            twin.no_wound = entry.no_wound
+            twin.heir = entry.heir
             left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
             twin.points = {k: m for k, m in entry.points.items() if k >= cut}
             for s, e, m in entry.spans:

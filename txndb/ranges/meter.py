@@ -57,13 +57,16 @@ class Meter:
         if self.requests or self.load:
             rate = self.requests * 1_000_000 // max(now_us - self._read_us, 500_000)
             self.load = (2 * self.load + rate) // 3
-        self.requests, self._read_us = 0, now_us
+        self.requests = 0
+        self._read_us = now_us
         return self.load
 
     def begin_sampling(self, *, divides_batches: bool = False) -> None:
         """Sample requests until `cut` is called. With `divides_batches`, a batch of independent statements counts as
         one of its keys. Otherwise it counts as a whole, because smaller batches cost more messages and syncs."""
-        self.samples, self._every, self._divides_batches = [], 1, divides_batches
+        self.samples = []
+        self._every = 1
+        self._divides_batches = divides_batches
 
     def sample(self, request: api.Request) -> None:
         """Sample a request. The rate decreases, so that the samples cover the whole period."""
@@ -75,15 +78,18 @@ class Meter:
             self.samples.append(Sample(min(keys), max(keys), isinstance(request, api.OnePhase | api.Prepare)))
         if len(self.samples) >= SAMPLES_MAX:
             # The step is odd, or only one kind of alternating reads and commits would be seen.
-            self.samples, self._every = self.samples[::3], self._every * 3
+            self.samples = self.samples[::3]
+            self._every = self._every * 3
 
     def cut(self) -> bytes | None:
         """Return the key that halves the load, if any. It is chosen from the earlier samples and tested on the later
         ones, so a load that moves, such as ascending inserts, yields no key."""
-        samples, self.samples = self.samples or [], None
+        samples = self.samples or []
+        self.samples = None
         if len(samples) < SAMPLES_MIN:
             return None
-        earlier, later = sorted(samples[: len(samples) // 2]), samples[len(samples) // 2 :]
+        earlier = sorted(samples[: len(samples) // 2])
+        later = samples[len(samples) // 2 :]
         for tenths in (5, 6, 4, 7):
             cut = earlier[len(earlier) * tenths // 10].low
             left = sum(one.high < cut for one in later) / len(later)

@@ -65,7 +65,8 @@ class PageLru:
         self.pages.move_to_end(page)
         if grown := page.decoded.bytes - page.decoded_bytes:
             if self.bytes + grown > self.bytes_max:
-                page.decoded, grown = DecodedColumns(), -page.decoded_bytes
+                page.decoded = DecodedColumns()
+                grown = -page.decoded_bytes
             page.decoded_bytes += grown
             self.bytes += grown
 

@@ -60,7 +60,8 @@ class PointLocks(Generic[Holder]):
 
     def remove(self, holder: Holder, points: dict[bytes, int]) -> None:
         """Release these locks, each given with its mode."""
-        exclusive, shared = self.exclusive, self.shared
+        exclusive = self.exclusive
+        shared = self.shared
         for key, mode in points.items():
             if mode == EXCLUSIVE:
                 del exclusive[key]
@@ -93,7 +94,8 @@ class PointLocks(Generic[Holder]):
                 found = sorted([key for key in every if start <= key < end])
                 return len(found), found
             self._order = SortedList(every)
-        low, high = self._order.bisect_left(start), self._order.bisect_left(end)
+        low = self._order.bisect_left(start)
+        high = self._order.bisect_left(end)
         return high - low, self._walk(self._order, low, high)
 
     @staticmethod

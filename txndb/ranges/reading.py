@@ -68,7 +68,9 @@ class ReplicaReader:
         walk = self._walker(request, at, over_us, mvcc.cursor(self.state.engine, api.hull(request)[1]))
         monotonic_us = self.clock.source.monotonic_us
         more: list[api.Rows] = []
-        rows, count, size = first.rows, 0, 0
+        rows = first.rows
+        count = 0
+        size = 0
         for start, end in request.more:
             count += len(rows)
             for key, value in rows:
@@ -83,7 +85,9 @@ class ReplicaReader:
 
     def _first_page(self, request: api.Scan | api.SnapshotScan, at: Timestamp, over_us: int) -> api.Rows:
         """Return a page of the first span. Spans known to be deleted are skipped."""
-        start, end, dead = request.start, request.end, self.state.dead
+        start = request.start
+        end = request.end
+        dead = self.state.dead
         passed = dead.at(start, at) if dead.spans and not request.reverse else None
         if passed is not None:
             start = min(passed.end, end)
@@ -122,18 +126,23 @@ class ReplicaReader:
     ) -> mvcc.ScanPage:
         """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
         scanned pages are cached if the read is of current data."""
-        state, cache, monotonic_us = self.state, self.state.pages, self.clock.source.monotonic_us
+        state = self.state
+        cache = self.state.pages
+        monotonic_us = self.clock.source.monotonic_us
         take, answer = reducer.start()
-        newest, examined = Timestamp(0), 0
+        newest = Timestamp(0)
+        examined = 0
         quick = reducer.rows_max == PAGE_ROWS_MAX
         while True:
             page = cache.at(start, end, at) if quick else None
             if page is not None:
-                rows, reached = page.rows, page.end
+                rows = page.rows
+                reached = page.end
                 newest = max(newest, page.newest)
             else:
                 found = mvcc.page(reader, start, cache.boundary(start, end), at, reducer.rows_max)
-                rows, reached = found.rows, found.end
+                rows = found.rows
+                reached = found.end
                 newest = max(newest, Timestamp(found.newest))
                 if (
                     quick and reached < end and at >= state.max_applied_ts

@@ -150,7 +150,8 @@ class Replica:
             # Commands that end a running transaction must still get through.
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: no writes are taken until there is room again")
-        data, now_us = encode_command(command), self._clock.source.monotonic_us()
+        data = encode_command(command)
+        now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
         self.proposed_bytes += len(data)
         if self.pace_bytes_per_s and self.leaseholder is not None and brings_data(command):
@@ -331,7 +332,9 @@ class Replica:
 
     def forget_state(self) -> None:
         """Drop the state and the leaseholder, because the engine's data is about to be replaced."""
-        leaseholder, self.leaseholder, self.state = self.leaseholder, None, None
+        leaseholder = self.leaseholder
+        self.leaseholder = None
+        self.state = None
         if leaseholder is not None:
             leaseholder.stop()
 

@@ -46,10 +46,12 @@ class HeldSpans:
     def remove(self, start: bytes, end: bytes, mode: int) -> None:
         """Release [start, end) in one mode. What a span has outside of it stays held."""
         starts, ends = self._by_mode.get(mode, ([], []))
-        low, high = bisect_right(ends, start), bisect_left(starts, end)
+        low = bisect_right(ends, start)
+        high = bisect_left(starts, end)
         if low >= high:
             return
-        first, last = starts[low], ends[high - 1]
+        first = starts[low]
+        last = ends[high - 1]
         del starts[low:high], ends[low:high]
         if not starts:
             del self._by_mode[mode]
@@ -113,7 +115,8 @@ class HeldSpans:
             if self.meets(start, end, mode):
                 return start
         keys = wanted.points_against(mode)
-        at, number = 0, bisect_right(ends, wanted.low)
+        at = 0
+        number = bisect_right(ends, wanted.low)
         while number < len(starts):
             at = bisect_left(keys, starts[number], at)
             if at == len(keys):

@@ -16,7 +16,8 @@ from txndb.ranges.state import RangeState
 def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotScan) -> api.Response | None:
     """Return the response that the leaseholder would give, or None if only the leaseholder can give it."""
     if isinstance(request, api.SnapshotGet):
-        start, end = min(request.keys), max(request.keys) + b"\0"
+        start = min(request.keys)
+        end = max(request.keys) + b"\0"
     else:
         start, end = api.hull(request)
     state = reader.state

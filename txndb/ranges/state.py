@@ -126,7 +126,8 @@ class PreparedAttempt:
     def missing(self, writes: list[Write]) -> list[Write]:
         """Return the `writes` (sorted, as every part is) that are not prepared yet. After a split, parts are cut at
         other keys than before, so a part may be half prepared (R5)."""
-        first, last = writes[0][0], writes[-1][0]
+        first = writes[0][0]
+        last = writes[-1][0]
         held = {
             write[0]
             for part in self.parts.values()
@@ -140,7 +141,8 @@ class PreparedAttempt:
 
     def fix(self, bound: Timestamp) -> None:
         """Fix the bound once all parts are prepared. Readers at or above it wait."""
-        self.bound, self.is_complete = bound, True
+        self.bound = bound
+        self.is_complete = True
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
         """The lowest part whose keys lie around a key in [start, end), if any."""
@@ -353,7 +355,8 @@ class RangeState:
                 raise InternalError(
                     f"range {self.range_id}: applied {self.applied_index}, next entry {entry.index}"
                 )
-            self.applied_index, self.applied_term = entry.index, entry.term
+            self.applied_index = entry.index
+            self.applied_term = entry.term
             if entry.kind == KIND_CONFIG:
                 self._set_config(batch, Config.decode(entry.data))
                 effects.append(Effect(entry.index, entry.term, None, Verdict.APPLIED))
@@ -493,7 +496,8 @@ class RangeState:
         prepared = self.prepares.get(attempt)
         if prepared is None:
             prepared = self.prepares[attempt] = PreparedAttempt(command)
-            missing, number = command.writes, 0
+            missing = command.writes
+            number = 0
         else:
             missing = prepared.missing(command.writes)
             number = max(prepared.parts) + 1  # derived from stored parts, as after a restart
@@ -522,7 +526,8 @@ class RangeState:
     def _on_fence(self, batch: WriteBatch, entry: Entry, command: FenceCommand) -> Effect:
         """A fence is stored as an ABORTED outcome under the fenced key. So it follows the key through splits and
         merges, and is collected only when `outcome_gc_ts` refuses the prepare instead (M8)."""
-        attempt, key = command.attempt, command.key
+        attempt = command.attempt
+        key = command.key
         if not self.unprepared(attempt, [key]):
             return Effect(entry.index, entry.term, command, Verdict.PREPARED)
         if not self.too_old(attempt) and self.outcome(attempt, key) is None:
@@ -730,7 +735,8 @@ class RangeState:
 
     def _on_merge(self, batch: WriteBatch, entry: Entry, command: MergeCommand) -> Effect:
         """Merge the right range. Versions and outcomes are stored by key, so they need not move (R2)."""
-        left, right = self.descriptor, command.right
+        left = self.descriptor
+        right = command.right
         other = RangeState.load(self.engine, right.range_id)
         if other is None or other.freeze is None or other.descriptor != right:
             return Effect(entry.index, entry.term, command, Verdict.NO_NEIGHBOUR)
@@ -877,7 +883,8 @@ def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
 
 def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
     """Delete whatever the engine holds of a range, including a partial snapshot."""
-    settings, marker = engine.get(keys.settings_key(range_id)), read_marker(engine, range_id)
+    settings = engine.get(keys.settings_key(range_id))
+    marker = read_marker(engine, range_id)
     if settings is not None:
         delete_records(batch, _decode_settings(settings).descriptor)
     if marker is not None and marker.partial is not None:

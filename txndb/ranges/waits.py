@@ -90,7 +90,8 @@ class Waits:
 
     def take_for_lease(self) -> list[Parked]:
         """Remove and return the requests that wait for the lease."""
-        waiting, self.at_lease = self.at_lease, []
+        waiting = self.at_lease
+        self.at_lease = []
         return [parked for _, parked in waiting]
 
     def take_for_end_of(self, attempt: AttemptId) -> list[Parked]:
@@ -100,7 +101,8 @@ class Waits:
 
     def take_for_split(self) -> list[Parked]:
         """Remove and return the requests that wait for the split."""
-        waiting, self._for_split = self._for_split, []
+        waiting = self._for_split
+        self._for_split = []
         return waiting
 
     def take_due(self) -> list[Parked]:
@@ -156,7 +158,10 @@ class Waits:
 
     def clear(self) -> None:
         """Drop all requests, because the term is over."""
-        self.at_lease, self._for_split, self._delayed, self.at_end = [], [], [], {}
+        self.at_lease = []
+        self._for_split = []
+        self._delayed = []
+        self.at_end = {}
 
 
 def _split_overdue(waiting: list[TimedWait], now_us: int, late: list[Handle]) -> tuple[list[TimedWait], int]:

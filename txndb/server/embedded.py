@@ -90,7 +90,8 @@ class Embedded:
 
     def connect(self, hand_over: HandOver | None = None) -> socket.socket:
         """Return a socket that is connected to the node's pgwire server."""
-        loop, pg = self._loop, self._pg
+        loop = self._loop
+        pg = self._pg
         if loop is None or pg is None or not self._thread.is_alive():
             raise ShutdownError("the embedded node is closed")
         ours, theirs = socket.socketpair()

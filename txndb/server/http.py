@@ -156,12 +156,14 @@ class _Connection(H11Protocol):
         self._encrypt = encrypt
 
     def data_received(self, data: bytes) -> None:
-        encrypt, self._encrypt = self._encrypt, None
+        encrypt = self._encrypt
+        self._encrypt = None
         if encrypt is None or not data.startswith(HANDSHAKE):
             super().data_received(data)
             return
         self.transport = layer = encrypt(self.transport)
-        self.scheme, self.app_state = "https", {"tunnel": layer.tunnel}
+        self.scheme = "https"
+        self.app_state = {"tunnel": layer.tunnel}
         layer.data_received(data)
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -208,7 +210,8 @@ class HttpServer:
 
     async def start(self, host: str, port: int) -> int:
         """Listen; returns the port. Raises `OSError` when the address cannot be bound."""
-        authenticator, certificates = self._authenticator, self._certificates
+        authenticator = self._authenticator
+        certificates = self._certificates
         app: ASGIApp = make_app(self._source, is_loopback(host) and certificates is None)
         encrypt = None
         if certificates is not None:

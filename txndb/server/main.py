@@ -124,7 +124,8 @@ class NodeProcess:
     """A running node with its data directory, transport and listeners."""
 
     def __init__(self, config: ServerConfig, parent: Parent | None = None) -> None:
-        self.config, self._parent = config, parent
+        self.config = config
+        self._parent = parent
         self.ready: ReadyInfo | None = None
         self.serving = False
         self._began_s = time.monotonic()
@@ -290,7 +291,8 @@ class NodeProcess:
         source.warnings = node.health.warnings
         if self._parent is not None and self._pg is not None:
             siblings = Siblings(node, self._pg, all_metrics)
-            source.trouble, source.metrics_by_node = siblings.why_not_serving, siblings.metrics
+            source.trouble = siblings.why_not_serving
+            source.metrics_by_node = siblings.metrics
             if not self._parent.serves_http:
                 return ""
         self._http = HttpServer(source, authenticator, access.certificates)
@@ -380,7 +382,8 @@ async def serve(
     """Run a node until SIGTERM or SIGINT, or until it is decommissioned."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(exception_handler(end_process))
-    asked_to_stop, signals = asyncio.Event(), count()
+    asked_to_stop = asyncio.Event()
+    signals = count()
 
     def on_signal() -> None:
         if next(signals):

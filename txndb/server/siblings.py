@@ -20,7 +20,9 @@ class Siblings:
     """Asks and answers the other nodes of this machine."""
 
     def __init__(self, node: Node, pg: PgServer, metrics: Callable[[], dict[str, float]]) -> None:
-        self._node, self._pg, self._metrics = node, pg, metrics
+        self._node = node
+        self._pg = pg
+        self._metrics = metrics
         self._machine = machine_of(node.node, tuple(node.locality.split(",")))
         pg.cancel_elsewhere = self._cancel
         node.member_calls.answer(_CANCEL, tuple[int, int], self._on_cancel)

@@ -57,7 +57,9 @@ class Worker:
     """One of the machine's processes, over all its restarts."""
 
     def __init__(self, number: int, on_change: Callable[[], None], *, is_first: bool) -> None:
-        self.number, self._on_change, self._is_first = number, on_change, is_first
+        self.number = number
+        self._on_change = on_change
+        self._is_first = is_first
         self.rpc = self.failure = ""
         self.ready: ReadyInfo | None = None
         self.is_decommissioned = self.has_failed = self.is_drained = False
@@ -66,7 +68,8 @@ class Worker:
 
     async def run(self, config: ServerConfig, stop: asyncio.Event) -> int:
         """Run the process until it ends, and return its exit code."""
-        self.failure, self.is_drained = "", False
+        self.failure = ""
+        self.is_drained = False
         # A file in the working directory must not replace a module, unless it does so in this process too.
         options = [] if os.getcwd() in sys.path else ["-P"]
         channel, theirs = socket.socketpair()
@@ -89,13 +92,16 @@ class Worker:
             stopping.add_done_callback(lambda _: stdin.close())
             async for line in process.stdout:
                 self._on_status(msgspec.json.decode(line, type=Status))
-            self.ready, self.is_drained = None, True
+            self.ready = None
+            self.is_drained = True
             stopping.cancel()
             self._on_change()
         return await process.wait()
 
     def _on_status(self, status: Status) -> None:
-        self.rpc, self.ready, self.failure = status.rpc or self.rpc, status.ready, status.failure
+        self.rpc = status.rpc or self.rpc
+        self.ready = status.ready
+        self.failure = status.failure
         self.is_decommissioned |= status.is_decommissioned
         self.is_drained |= status.is_drained
         self._on_change()
@@ -136,8 +142,10 @@ class Supervisor:
     """Starts, restarts and stops the workers of one machine."""
 
     def __init__(self, config: ServerConfig, directory: MachineDir, processes: int) -> None:
-        self._config, self._directory = config, directory
-        self._changed, self._stop = asyncio.Event(), asyncio.Event()
+        self._config = config
+        self._directory = directory
+        self._changed = asyncio.Event()
+        self._stop = asyncio.Event()
         numbers = directory.numbers(processes)
         self._workers = [Worker(one, self._on_change, is_first=one == numbers[0]) for one in numbers]
         self._tasks: list[asyncio.Task[None]] = []
@@ -185,7 +193,8 @@ class Supervisor:
         self._stop.set()
 
     async def _start(self, announce: Callable[[ReadyInfo], None]) -> None:
-        began_s, (first, *others) = time.monotonic(), self._workers
+        began_s = time.monotonic()
+        (first, *others) = self._workers
         remembered = read_addresses(self._directory.path)
         listeners = self._config.listeners(remembered)
         with closing(DataDir.open(self._directory.path_of(first.number))):
@@ -200,7 +209,8 @@ class Supervisor:
             return
         self._was_ready = True
         if infos := [worker.ready for worker in self._workers if worker.ready is not None]:
-            start_s, nodes = round(time.monotonic() - began_s, 3), tuple(sorted(info.node for info in infos))
+            start_s = round(time.monotonic() - began_s, 3)
+            nodes = tuple(sorted(info.node for info in infos))
             ready = msgspec.structs.replace(infos[0], pid=os.getpid(), start_s=start_s, nodes=nodes)
             if self._config.ready_file is not None:
                 write_atomically(self._config.ready_file, msgspec.json.encode(ready) + b"\n", 0o644)
@@ -221,7 +231,8 @@ class Supervisor:
         return not self._stop.is_set()
 
     def _shared_config(self, sql: str) -> ServerConfig:
-        config, count = self._config, len(self._workers)
+        config = self._config
+        count = len(self._workers)
         return dataclasses.replace(
             config,
             sql=sql,
@@ -236,9 +247,11 @@ class Supervisor:
         offset = worker.number - 1
         if not offset:
             return shared
-        advertise, rpc_port = shared.advertise, shared.listeners({})["rpc"].port if shared.rpc else 0
+        advertise = shared.advertise
+        rpc_port = shared.listeners({})["rpc"].port if shared.rpc else 0
         if advertise is not None and ":" in advertise:
-            advertise, rpc_port = _address_above(*parse_address(advertise), offset), rpc.port
+            advertise = _address_above(*parse_address(advertise), offset)
+            rpc_port = rpc.port
         return dataclasses.replace(
             shared,
             data_dir=self._directory.path_of(worker.number),
@@ -265,7 +278,8 @@ class Supervisor:
                 worker.has_failed = code == EXIT_FATAL
                 why = worker.failure or (f"signal {-code}" if code < 0 else f"exit code {code}")
             except OSError as error:
-                why, worker.is_drained = f"it cannot be started: {error.strerror}", True
+                why = f"it cannot be started: {error.strerror}"
+                worker.is_drained = True
             if worker.is_decommissioned:
                 self._directory.mark_decommissioned(worker.number)
                 stderr_event(f"process {worker.number} is decommissioned, and is not started again")

@@ -46,7 +46,8 @@ class SupervisorLink:
     """A worker's connection with its supervisor (`txndb.server.main.Parent`)."""
 
     def __init__(self, channel: socket.socket, *, serves_http: bool) -> None:
-        self._channel, self.serves_http = channel, serves_http
+        self._channel = channel
+        self.serves_http = serves_http
         self._closed = asyncio.Event()
         self._attaching: set[asyncio.Task[None]] = set()
 

@@ -77,7 +77,8 @@ def _timing(runner: Runner, argument: str) -> None:
 
 
 def _pset(runner: Runner, argument: str) -> None:
-    given, display = words(argument, runner.variables), runner.display
+    given = words(argument, runner.variables)
+    display = runner.display
     if not given:
         display.echo("".join(map(display.describe, PrintOptions.__struct_fields__)))
     else:
@@ -160,7 +161,8 @@ def _encoding(runner: Runner, argument: str) -> None:
 
 
 def _take_statement(runner: Runner) -> str:
-    runner.last, runner.buffer = substitute(runner.buffer.strip(), runner.variables) or runner.last, ""
+    runner.last = substitute(runner.buffer.strip(), runner.variables) or runner.last
+    runner.buffer = ""
     if not runner.last:
         raise CommandError("there is no statement yet")
     return runner.last
@@ -179,13 +181,18 @@ def _edit(runner: Runner, argument: str) -> None:
 
 
 def _watch(runner: Runner, argument: str) -> None:
-    sql, seconds, times = _take_statement(runner), 2.0, 0
+    sql = _take_statement(runner)
+    seconds = 2.0
+    times = 0
     for word in words(argument, runner.variables):
         if (found := _WATCH.fullmatch(word)) is None:
             raise CommandError(f"expected seconds or count=N, not {word}")
-        seconds, times = float(found["seconds"] or seconds), int(found["times"] or times)
+        seconds = float(found["seconds"] or seconds)
+        times = int(found["times"] or times)
     options = runner.display.options
-    pager, options.pager = options.pager, "off"  # A pager would stop the repetition until the user leaves it.
+    # A pager would stop the repetition until the user leaves it.
+    pager = options.pager
+    options.pager = "off"
     try:
         with suppress(KeyboardInterrupt):
             for number in count(1):
@@ -224,7 +231,8 @@ def _connect(runner: Runner, argument: str) -> None:
         runner.fail(format_error(error, ""))
         raise Failed from None  # Ignore ON_ERROR_STOP: the rest would run in the wrong database.
     runner.conn.close()
-    runner.conn, runner.names_stale = made, True
+    runner.conn = made
+    runner.names_stale = True
     runner.warn(f"You are now connected to {made.where}.\n")
 
 

@@ -86,7 +86,8 @@ class SqlCompleter(Completer):
         return _matching(word, [*names, *(keywords.lower() if word.islower() else keywords).split()])
 
     def _in_command(self, words: list[str], event: CompleteEvent) -> Iterable[Completion]:
-        name, word = words[0], words[-1]
+        name = words[0]
+        word = words[-1]
         if len(words) == 1:
             return _matching(word, COMMANDS)
         if name in ("\\i", "\\ir", "\\o", "\\e") or words[-2].lower() in ("from", "to"):
@@ -139,7 +140,8 @@ class SqlCompleter(Completer):
         found = _SETTING.fullmatch(" ".join(before) + " ")
         if found is None:
             return None
-        verb, name = found["verb"], found["name"]
+        verb = found["verb"]
+        name = found["name"]
         settings = self._names.cluster_settings if found["cluster"] else self._names.settings
         if found["cluster"] and not found["setting"]:
             return (), "SETTING SETTINGS" if verb == "show" else "SETTING"
@@ -171,7 +173,8 @@ class SqlCompleter(Completer):
         references = list(self._references(before[start:]))
         if not references:
             return []
-        (name, joined), found = references.pop(), []
+        (name, joined) = references.pop()
+        found = []
         for other_name, other in reversed(references):
             for key in self._names.foreign_keys:
                 ends = (key.table_oid, key.columns), (key.referenced_oid, key.referenced_columns)

@@ -124,7 +124,8 @@ def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
     if not pattern:
         relations(runner, "", "rpvmS", verbose=verbose)
         return
-    conn, display = runner.conn, runner.display
+    conn = runner.conn
+    display = runner.display
     query = _RELATIONS.format(more=", c.oid, pg_catalog.pg_table_is_visible(c.oid)")
     found = conn.execute(query, ("rpvmSiI", *_expressions(runner, pattern), True)).fetchall()
     if not found:

@@ -63,10 +63,12 @@ class Display:
 
     def page(self, text: str) -> None:
         """Write text like `write`, but through the pager if it goes to a terminal and does not fit."""
-        screen, mode = self._screen(), self.options.pager
+        screen = self._screen()
+        mode = self.options.pager
         if screen and mode != "off" and (mode == "always" or not fits(text, screen)):
             is_table = self.options.style == "table" and "-+-" in text and "-[ RECORD 1 ]" not in text
-            command, began_s = pager_command(), time.perf_counter()
+            command = pager_command()
+            began_s = time.perf_counter()
             if command and run_pager(command, text, wrap=not is_table):
                 self.paged_s += time.perf_counter() - began_s
                 return
@@ -74,7 +76,8 @@ class Display:
 
     def redirect(self, path: str) -> None:
         """Send results to a file; without one, to the standard output again."""
-        old, self._file = self._file, FileIO(path, "w") if path else None
+        old = self._file
+        self._file = FileIO(path, "w") if path else None
         if old is not None:
             old.close()
 

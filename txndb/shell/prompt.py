@@ -102,7 +102,8 @@ def interact(runner: Runner) -> None:
 
     runner.typed_data = _copy_data
     while True:
-        unfinished, runner.buffer = runner.buffer and runner.buffer.rstrip("\n") + "\n", ""
+        unfinished = runner.buffer and runner.buffer.rstrip("\n") + "\n"
+        runner.buffer = ""
         try:
             for line in io.StringIO(session.prompt(prompt, default=unfinished) + "\n"):
                 runner.feed(line)

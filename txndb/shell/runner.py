@@ -90,7 +90,9 @@ class Runner:
     def run_script(self, script: Script, data_file: IO[bytes] | None = None) -> None:
         """Run a script to its end. A COPY reads `data_file` if it is given, or else the lines that follow it."""
         outer = self.script, self._data_file, self.buffer, self._line
-        self.script, self._data_file, self.buffer = script, data_file, ""
+        self.script = script
+        self._data_file = data_file
+        self.buffer = ""
         self._depth += 1
         try:
             for line in script:
@@ -106,9 +108,12 @@ class Runner:
 
     def feed(self, line: str) -> None:
         """Take one more line, and run the statements and the command that it completes."""
-        number, text, command = self.script.line, self.buffer + line, ""
+        number = self.script.line
+        text = self.buffer + line
+        command = ""
         if bare_command(line) and is_blank(self.buffer):
-            text, command = "", bare_command(line)
+            text = ""
+            command = bare_command(line)
         elif "\\" in line:
             text, command = split_command(text)
         found, rest = spans(text) if ";" in line else ([], 0)
@@ -156,7 +161,8 @@ class Runner:
         sink: Callable[[Iterable[bytes]], None] | None = None,
     ) -> bool:
         """Run a statement, show its outcome and return whether it succeeded. COPY reads `data` or writes to `sink`."""
-        started, done = time.perf_counter() - self.display.paged_s, False
+        started = time.perf_counter() - self.display.paged_s
+        done = False
         try:
             try:
                 self._send(sql, data, sink)

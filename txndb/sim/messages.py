@@ -98,7 +98,8 @@ class ExtendedSession:
         """Run one statement, in a randomly chosen way."""
         if self.status == "I":
             self._extended = self._rng.random() < self._share()
-            self._savepoints, self._looks = [], []
+            self._savepoints = []
+            self._looks = []
             self._reads_committed = sql.endswith("READ COMMITTED")
             if self._extended and sql == "BEGIN" and self._rng.random() < 0.5:
                 self._batch = "T"
@@ -244,7 +245,8 @@ class ExtendedSession:
 
     async def _end(self, sql: str) -> QueryResult:
         """COMMIT or ROLLBACK; a batch that has failed was rolled back, and ends with its Sync."""
-        failed, self._batch = self._batch == "E", ""
+        failed = self._batch == "E"
+        self._batch = ""
         if not failed:
             return await self._alone(sql)
         await self._next().sync()

@@ -73,7 +73,8 @@ SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
 """The workload that alters its own tables and reads all their columns."""
 DATABASE_KINDS: Final = ("split", "transfer", "restart")
-NODES_MIN, NODES_MAX = 3, 7
+NODES_MIN = 3
+NODES_MAX = 7
 SMALL_NODES, SMALL_CLIENTS, SMALL_SECONDS = 4, 5, 10.0
 """Runs up to this size check every machine's invariants after every single event."""
 EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
@@ -235,7 +236,8 @@ def draw_options(
     stream of its own.
     """
     rng = derive(seed, "options")
-    drawn_nodes, drawn_workload = rng.choice((3, 3, 4, 5, 5, 6, 7)), rng.choice(WORKLOADS)
+    drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
+    drawn_workload = rng.choice(WORKLOADS)
     allowed = FAULTS if faults == "all" else () if faults == "none" else tuple(faults.split(","))
     used = tuple(kind for kind in CATEGORIES if (rng.random() < 0.75 or faults == kind) and kind in allowed)
     kinds = _draw_kinds(rng, seed, used, sql=sql)
@@ -248,8 +250,10 @@ def draw_options(
     database_every_us = later.choice((200_000, 600_000, 2_000_000))
     catalog_lease_us = later.choice((2_000_000, 5_000_000, CATALOG_LEASE_US))
     if _draw_race(derive(seed, "options/race"), workload or drawn_workload) and sql and disturbed:
-        database_kinds, catalog_lease_us = (*database_kinds, SCHEMA_RACE), RACE_LEASE_US
-    nodes, clients = nodes or drawn_nodes, rng.randrange(3, 11)
+        database_kinds = (*database_kinds, SCHEMA_RACE)
+        catalog_lease_us = RACE_LEASE_US
+    nodes = nodes or drawn_nodes
+    clients = rng.randrange(3, 11)
     options = WorldOptions(
         seed=seed,
         workload=workload or drawn_workload,
@@ -480,8 +484,10 @@ def _draw_moved(rng: Random, kinds: list[str]) -> list[str]:
 def _draw_sql_kinds(rng: Random, workload: str, faults: list[str]) -> tuple[str, ...]:
     """Draw the SQL operator actions. The DDL workload gets no schema changes, because it reads all columns. Historical
     reads and backups need clocks within their bound."""
-    schema, old_read = rng.random() < 0.5, rng.random() < 0.5
-    split_prepared, split_writing = rng.random() < 0.5, rng.random() < 0.5
+    schema = rng.random() < 0.5
+    old_read = rng.random() < 0.5
+    split_prepared = rng.random() < 0.5
+    split_writing = rng.random() < 0.5
     kinds = (
         ("schema", schema and workload != "ddl"),
         ("old_read", old_read and CLOCK_BEYOND not in faults),

@@ -57,7 +57,8 @@ def overloaded(seed: int) -> tuple[Variant, ...]:
     rng = derive(seed, "overload")
     if rng.random() >= OVERLOADED_SHARE:
         return ()
-    step_us, run = rng.choice(_STEPS_US), Guard.run
+    step_us = rng.choice(_STEPS_US)
+    run = Guard.run
     shares = [
         Share(role_id, 0, rng.choice((10, 100, 1000)), rng.choice((0, 0, 20)))
         for role_id in range(1, rng.choice((2, 3, 4)))
@@ -67,7 +68,8 @@ def overloaded(seed: int) -> tuple[Variant, ...]:
     def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
         share = shares[context.info.backend_pid % len(shares)]
         tenant = context.job.tenant = context.services.scheduler.tenant(share)
-        tenant.queue_length_max, tenant.queue_delay_us_max = length_max, delay_us_max
+        tenant.queue_length_max = length_max
+        tenant.queue_delay_us_max = delay_us_max
 
     async def run_checked(self: Guard, work: Awaitable[Any], since_s: float = 0.0, **options: Any) -> Any:
         block = self._transactions.current

@@ -121,14 +121,18 @@ class _Observer:
     def on_role(self, replica: Replica, soft: SoftState, *, led: bool, is_elected: bool) -> None:
         """Mark an election. It lasts from the loss of the previous leader or, if that one is only cut off or paused,
         from the winner's first campaign."""
-        machine, range_id, now_us = _machine_of(INCARNATION.get()), replica.range_id, self.now_us
+        machine = _machine_of(INCARNATION.get())
+        range_id = replica.range_id
+        now_us = self.now_us
         if is_elected:
             mark = self.mark(machine, "election", f"elected leader of range {range_id}, term {soft.term}")
             began_us = (
                 self._leaderless_us.pop(range_id, now_us),
                 self._campaigns_us.pop((machine, range_id), now_us),
             )
-            mark.start_us, mark.range_id, self._leaders[range_id] = min(began_us), range_id, machine
+            mark.start_us = min(began_us)
+            mark.range_id = range_id
+            self._leaders[range_id] = machine
             return
         if led and replica.leaseholder is None and self._leaders.get(range_id) == machine:
             self._leaderless_us.setdefault(range_id, now_us)
@@ -161,10 +165,13 @@ class _Observer:
         self.change(scene)
         if _DRAWN_FROM_STATE.search(text):
             return
-        fault, named, duration = _FAULT.get(), _MACHINE.search(text), _DURATION.search(text)
+        fault = _FAULT.get()
+        named = _MACHINE.search(text)
+        duration = _DURATION.search(text)
         is_network = fault in ("slow", "corrupt", "reset")
         kind = "disk" if fault in disks.FAULTS else "clock" if fault in clocks.FAULTS else "other"
-        lane, kind = int(named[1]) if named else CLUSTER, "network" if is_network else kind
+        lane = int(named[1]) if named else CLUSTER
+        kind = "network" if is_network else kind
         text = _DURATION.sub("", text.removeprefix(f"n{lane} "))
         text = re.sub(r"(\d+) us\b", lambda found: f"{int(found[1]) / 1000:,.1f} ms", text)
         if fault in _LASTING_FAULTS:
@@ -185,7 +192,9 @@ def _after(owner: type, name: str, observe: Callable[..., None]) -> Variant:
 
 
 def _event_variants(observer: _Observer) -> list[Variant]:
-    apply, next_fault, on_soft_state = Nemesis._apply, Schedule.next, Replica.on_soft_state
+    apply = Nemesis._apply
+    next_fault = Schedule.next
+    on_soft_state = Replica.on_soft_state
 
     async def applying(kind: str, scene: Scene) -> None:
         _FAULT.set(kind)
@@ -225,7 +234,9 @@ def _event_variants(observer: _Observer) -> list[Variant]:
 
 def _statement_variants(observer: _Observer) -> list[Variant]:
     """Time each statement as its client sees it, which includes waiting for a node that is paused or dead."""
-    execute, remote, statements = SimConnection.execute, SimConnection._remote, observer.timeline.statements
+    execute = SimConnection.execute
+    remote = SimConnection._remote
+    statements = observer.timeline.statements
 
     async def executing(connection: SimConnection, sql: str, params: tuple[Any, ...] = ()) -> Any:
         _SQL.set((sql, ", ".join(map(repr, params))[:_PARAMETERS_CHARS]))
@@ -251,7 +262,9 @@ def _statement_variants(observer: _Observer) -> list[Variant]:
         except (TxndbError, ConnectionLostError, asyncio.CancelledError) as error:
             _record_failure(statement, error, observer.now_us, hang_up_us)
             raise
-        statement.end_us, statement.outcome, statement.error = observer.now_us, "ok", ""
+        statement.end_us = observer.now_us
+        statement.outcome = "ok"
+        statement.error = ""
         return result
 
     return [Variant(SimConnection, "execute", executing), Variant(SimConnection, "_remote", sending)]
@@ -260,7 +273,8 @@ def _statement_variants(observer: _Observer) -> list[Variant]:
 def _record_failure(statement: Statement, error: BaseException, now_us: int, hang_up_us: int) -> None:
     statement.end_us = now_us
     if isinstance(error, TxndbError):
-        statement.outcome, statement.error = "failed", f"{error.code}: {error.message}"
+        statement.outcome = "failed"
+        statement.error = f"{error.code}: {error.message}"
     elif isinstance(error, asyncio.CancelledError) or 0 < hang_up_us <= now_us - statement.start_us:
         statement.error = "the client hung up"
     else:

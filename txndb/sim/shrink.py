@@ -49,7 +49,8 @@ class Shrinker:
     def shrink(self, options: WorldOptions, report: Report) -> tuple[WorldOptions, Report]:
         """The smallest options found that fail as `report`, the failed run of `options`, did; and their report."""
         self._wanted = signature(report.violation)
-        best, known = options, report
+        best = options
+        known = report
         explicit = msgspec.structs.replace(options, schedule=report.schedule)
         again = self._try(explicit)
         if again is None:
@@ -57,7 +58,8 @@ class Shrinker:
                 "the recorded schedule alone does not repeat the violation: only other options are reduced"
             )
         else:
-            best, known = explicit, again
+            best = explicit
+            known = again
         progress = True
         while progress and not self._over():
             progress = False

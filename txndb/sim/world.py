@@ -152,7 +152,9 @@ class World:
         self._think_us = derive(options.seed, "think").choice((50_000, 150_000, 400_000))
 
     def _watch(self, host: SimHost) -> None:
-        host.on_fatal, host.on_ready, host.on_end = self._on_fatal, self._on_ready, self._on_end
+        host.on_fatal = self._on_fatal
+        host.on_ready = self._on_ready
+        host.on_end = self._on_end
         host.locality = self.options.network.locality(host.machine)
 
     def _add_host(self) -> None:

@@ -72,10 +72,8 @@ async def open_maintenance_session(
     """Open a session for the node's own work, to which no login restrictions and no timeouts apply."""
     with reading(services, None) as block:
         catalog = (await block.tracking_catalog()).tracking(None)
-    role, database = (
-        catalog.by_id(role_id) or catalog.by_id(ROOT_ROLE_ID),
-        catalog.by_id(database_id),
-    )
+    role = catalog.by_id(role_id) or catalog.by_id(ROOT_ROLE_ID)
+    database = catalog.by_id(database_id)
     assert isinstance(role, RoleDesc)
     if not isinstance(database, DatabaseDesc):
         database = catalog.databases()[0]
@@ -89,11 +87,14 @@ def _new_session(
     services: SqlServices, catalog: Catalog, role: RoleDesc, database: DatabaseDesc, options: dict[str, str]
 ) -> Session:
     info = SessionInfo(role.name, database.name, database.id)
-    info.backend_pid, info.incarnation = services.new_process_id(), services.host.incarnation
+    info.backend_pid = services.new_process_id()
+    info.incarnation = services.host.incarnation
     info.locale = recorded(database, "datcollate", "datctype")
-    info.node_started_us, info.wall_us = services.started_us, services.wall_us
+    info.node_started_us = services.started_us
+    info.wall_us = services.wall_us
     info.statistics, info.storage = services.statistics.cache, services.statistics
-    info.statements, info.columnar = services.statements, services.columnar
+    info.statements = services.statements
+    info.columnar = services.columnar
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, database, options)

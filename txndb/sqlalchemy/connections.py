@@ -67,7 +67,9 @@ class StreamingCursor(PooledCursor):
         return self._fetch("ALL")
 
     def close(self) -> None:
-        owner, declared_in, self._declared_in = self._owner, self._declared_in, None
+        owner = self._owner
+        declared_in = self._declared_in
+        self._declared_in = None
         # Closing a cursor that ended with its transaction would fail the next transaction.
         exists = declared_in is not None and (self._held or declared_in == owner.ended_count)
         if exists and not owner.closed and owner.status != "E":

@@ -113,7 +113,8 @@ class TxndbDialect(PGDialect):
         return isinstance(e, txndb.Error) and connection is not None and bool(connection.broken)
 
     def do_ping(self, dbapi_connection: Any) -> bool:
-        autocommit, dbapi_connection.autocommit = dbapi_connection.autocommit, True
+        autocommit = dbapi_connection.autocommit
+        dbapi_connection.autocommit = True
         try:
             dbapi_connection.execute("SELECT 1")
         finally:

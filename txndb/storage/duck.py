@@ -129,7 +129,8 @@ class DuckConnection:
         try:
             with self._cursor as cursor:
                 self._register(inputs)
-                reader, batches = cursor.execute(*statement).to_arrow_reader(BATCH_ROWS), []
+                reader = cursor.execute(*statement).to_arrow_reader(BATCH_ROWS)
+                batches = []
                 for batch in reader:
                     batches.append(batch)
                     if (bytes_max := bytes_max - batch.nbytes) < 0:

@@ -11,7 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 Op = tuple[int, bytes, bytes]
-PUT, DELETE, DELETE_RANGE = 0, 1, 2
+PUT = 0
+DELETE = 1
+DELETE_RANGE = 2
 
 
 class WriteBatch:

@@ -38,7 +38,8 @@ def page(
     done = b""
     seen = size = passed = 0
     while (pair := next(pairs, None)) is not None:
-        raw, stored = pair[0][:-8], pair[1]
+        raw = pair[0][:-8]
+        stored = pair[1]
         if raw == done:
             passed += 1
             if passed == WALK_MAX:
@@ -49,7 +50,8 @@ def page(
             return found, user_key(raw), ts
         seen += 1
         if ts <= period.since:
-            done, passed = raw, 0
+            done = raw
+            passed = 0
         if period.since < ts <= at or (raw == done and period.whole and stored):
             found.append((user_key(raw), ts, decode_value(stored) if stored else None))
             size += len(raw) + len(stored)

@@ -206,19 +206,24 @@ def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAG
     """Return the first rows of [start, end) visible at `ts`, up to about `pairs_max` pairs or `SCAN_PAGE_BYTES_MAX`."""
     low, high = data_span(start, end)
     stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
-    newest, decided, passed = b"\xff" * 8, b"", b""
+    newest = b"\xff" * 8
+    decided = b""
+    passed = b""
     seen = walked = held = 0
     values: list[bytes] = []
     reached = end
     at: bytes | None = low
     while at is not None:
-        pairs, at = reader.iterate(at, high), None
+        pairs = reader.iterate(at, high)
+        at = None
         for engine_key, stored in pairs:
-            raw, version = engine_key[:-8], engine_key[-8:]
+            raw = engine_key[:-8]
+            version = engine_key[-8:]
             seen += 1
             if raw == decided or version < stamp:
                 if raw != passed:
-                    passed, walked = raw, 0
+                    passed = raw
+                    walked = 0
                 walked += 1
                 if walked >= WALK_MAX:  # seek to the next version that may be relevant
                     walked = 0
@@ -257,14 +262,18 @@ def _scan_forward(
     low, high = data_span(start, end)
     stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
     rows: list[tuple[bytes, bytes]] = []
-    newest, decided, passed = b"\xff" * 8, b"", b""
+    newest = b"\xff" * 8
+    decided = b""
+    passed = b""
     examined = walked = size = 0
-    look_at, full = min(LOOK_EVERY, examined_max), False
+    look_at = min(LOOK_EVERY, examined_max)
+    full = False
     resume: bytes | None = None
     iterator = reader.iterate(low, high)
     while (pair := next(iterator, None)) is not None:
         engine_key, stored = pair
-        raw, version = engine_key[:-8], engine_key[-8:]
+        raw = engine_key[:-8]
+        version = engine_key[-8:]
         examined += 1
         if raw == decided:
             walked += 1
@@ -340,7 +349,8 @@ def _scan_reverse(
                 pair = next(iterator, None)
                 break
             if pair[0][-8:] >= stamp:
-                version, stored = pair[0][-8:], pair[1]
+                version = pair[0][-8:]
+                stored = pair[1]
             pair = next(iterator, None)
         if version is not None:
             newest = min(newest, version)

@@ -135,7 +135,9 @@ class RocksEngine:
 
     def _forward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
         """Iterate forwards. The `options` argument keeps the options alive for as long as `at`."""
-        key, value, following = at.key, at.value, at.next
+        key = at.key
+        value = at.value
+        following = at.next
         at.seek(start)
         while (found := key()) is not None:
             yield found, value()
@@ -146,7 +148,9 @@ class RocksEngine:
         self, at: RdictIter, start: bytes, end: bytes, options: ReadOptions
     ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate backwards. This checks `start` itself, as set_iterate_lower_bound (0.3.29) sets the upper bound."""
-        key, value, preceding = at.key, at.value, at.prev
+        key = at.key
+        value = at.value
+        preceding = at.prev
         at.seek_for_prev(end)
         while (found := key()) is not None and found >= start:
             if found < end:
@@ -270,7 +274,9 @@ class RocksEngine:
     def _estimate_bytes(self, start: bytes, end: bytes) -> int:
         inside = everything = 0.0
         for file in self._db.live_files():
-            first, last, size = file["start_key"], file["end_key"], file["size"]
+            first = file["start_key"]
+            last = file["end_key"]
+            size = file["size"]
             if not isinstance(first, bytes) or not isinstance(last, bytes):
                 continue
             everything += size
@@ -299,7 +305,10 @@ class _Cursor:
     eight steps, so it steps to the next start for as long as that has lain close by."""
 
     def __init__(self, engine: RocksEngine, at: RdictIter, options: ReadOptions) -> None:
-        self.get, self._engine, self._at, self._options = engine.get, engine, at, options
+        self.get = engine.get
+        self._engine = engine
+        self._at = at
+        self._options = options
         self._moves = at.key, at.value, at.next, at.seek
         self._passed = b"\xff"
         """Every key before the iterator's position lies below this one."""
@@ -308,7 +317,8 @@ class _Cursor:
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         key, value, following, seek = self._moves
-        is_ahead, self._passed = start >= self._passed, max(start, end)
+        is_ahead = start >= self._passed
+        self._passed = max(start, end)
         if reverse:
             self._passed = b"\xff"
             yield from self._engine._backward(self._at, start, end, self._options)
@@ -342,7 +352,8 @@ def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float
     def number(key: bytes) -> int:
         return int.from_bytes(key[skip : skip + 8].ljust(8, b"\x00"), "big")
 
-    low, high = number(max(first, start)), number(min(last, end))
+    low = number(max(first, start))
+    high = number(min(last, end))
     width = number(last) - number(first)
     return 1.0 if width == 0 else min(1.0, max(0.0, (high - low) / width))
 

@@ -63,7 +63,8 @@ def _issue(
     if not isinstance(signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise FileError("the authority's key is neither RSA nor ECDSA")
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    now, signs = datetime.now(UTC), authority is None
+    now = datetime.now(UTC)
+    signs = authority is None
     if authority and authority.chain[0].not_valid_after_utc < now:
         raise FileError("the authority's certificate has expired")
     usage = x509.KeyUsage(

@@ -38,7 +38,8 @@ def read_key(path: Path, password: str = "") -> PrivateKeyTypes:
     data = read_bytes(path, secret=True)
     load = serialization.load_der_private_key
     if not _is_der(data):
-        load, data = serialization.load_pem_private_key, as_text(data, path).encode()
+        load = serialization.load_pem_private_key
+        data = as_text(data, path).encode()
     try:
         return load(data, None)
     except (ValueError, UnsupportedAlgorithm):

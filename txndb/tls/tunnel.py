@@ -27,7 +27,8 @@ class Tunnel:
     """The TLS state of one connection. Failures raise `ssl.SSLError`; `take_output` then returns the alert to send."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str | None = None) -> None:
-        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._in = ssl.MemoryBIO()
+        self._out = ssl.MemoryBIO()
         serves = context.protocol == ssl.PROTOCOL_TLS_SERVER
         self.session = context.wrap_bio(self._in, self._out, serves, server_name)
 

@@ -71,9 +71,11 @@ class ReportScenario:
 
     async def prepare(self, demo: Demo) -> None:
         """Fill the ledger with pairs of transfers that cancel out, and wait for the columnar copies."""
-        rand, lines = random.Random(), []
+        rand = random.Random()
+        lines = []
         for number in range(0, HISTORY, 2):
-            (one, other), amount = rand.sample(range(ACCOUNTS), 2), rand.randint(1, 9)
+            (one, other) = rand.sample(range(ACCOUNTS), 2)
+            amount = rand.randint(1, 9)
             lines.append(
                 f"{number:032x}\t{one}\t{other}\t{amount}\n{number + 1:032x}\t{other}\t{one}\t{amount}\n"
             )

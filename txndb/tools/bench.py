@@ -218,7 +218,8 @@ class Bank:
         move = client.prepare("bench", "UPDATE bench_bank SET balance = balance + $1 WHERE id = $2")
 
         def once() -> None:
-            rand, half = client.rand, self.half
+            rand = client.rand
+            half = self.half
             accounts = [rand.randrange(half), half + rand.randrange(half)]
             rand.shuffle(accounts)
             client.simple(b"BEGIN")
@@ -236,7 +237,8 @@ class Tpcb:
         self.rows = self.branches = self.tellers = 0
 
     def load(self, connection: BenchConnection, rows: int) -> None:
-        self.rows, self.branches = rows, max(1, rows // ROWS_PER_BRANCH)
+        self.rows = rows
+        self.branches = max(1, rows // ROWS_PER_BRANCH)
         self.tellers = 10 * self.branches
         for name, count in (("accounts", rows), ("tellers", self.tellers), ("branches", self.branches)):
             table = f"bench_{name}"
@@ -254,7 +256,9 @@ class Tpcb:
 
         def once() -> None:
             rand = client.rand
-            a, t, b = rand.randrange(self.rows), rand.randrange(self.tellers), rand.randrange(self.branches)
+            a = rand.randrange(self.rows)
+            t = rand.randrange(self.tellers)
+            b = rand.randrange(self.branches)
             delta = rand.randint(-5000, 5000)
             client.simple(b"BEGIN")
             client.run(account, delta, a)

@@ -133,7 +133,8 @@ class Demo:
         before they begin, and may enter earlier transfers in the ledger. Each client waits for `pause_s` between
         transfers, on average."""
         self._pause_s = pause_s
-        self._prepare, self._story = prepare, story
+        self._prepare = prepare
+        self._story = story
         self._earlier_transfers = 0
         self._splits = splits
         self.cluster = cluster
@@ -247,7 +248,8 @@ class Demo:
     async def _transfer(self, conn: Connection) -> None:
         """Run one transfer, retrying until it commits, the time is over or the connection is lost."""
         source, target = self._rand.sample(range(ACCOUNTS), 2)
-        amount, name = self._rand.randint(1, 9), uuid.uuid4()
+        amount = self._rand.randint(1, 9)
+        name = uuid.uuid4()
         committing = False
         while self.elapsed_s < self.seconds:
             try:

@@ -96,7 +96,8 @@ def _analytics(cluster: LocalCluster, seconds: float, as_json: bool) -> DemoResu
 
     story = ReportScenario(seconds)
     run = Demo(cluster, math.inf, kill=False, prepare=story.prepare, story=story.play, pause_s=PAUSE_S)
-    result, report = _run_with_picture(run, story.picture, as_json), story.result()
+    result = _run_with_picture(run, story.picture, as_json)
+    report = story.result()
     return msgspec.structs.replace(result, report=report, ok=result.ok and not report.wrong)
 
 

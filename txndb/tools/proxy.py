@@ -144,7 +144,8 @@ class FaultProxy:
 
     def dialling_node(self, transport: asyncio.Transport) -> int:
         """Return the node whose process owns the other end of a connection, or 0 if no node does."""
-        here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
+        here = transport.get_extra_info("sockname")
+        there = transport.get_extra_info("peername")
         inode = socket_inode(there[1], here[1])
         if inode:
             for node, pid in sorted(self._pids().items()):
@@ -258,7 +259,8 @@ class _Front(asyncio.Protocol):
         self._upstream = upstream
         self._onward = _Pipe(self._proxy, (dialler, self._node), self._transport, upstream)
         self._back = _Pipe(self._proxy, (self._node, dialler), upstream, self._transport)
-        early, self._early = self._early, []
+        early = self._early
+        self._early = []
         for data in early:
             self.data_received(data)
 

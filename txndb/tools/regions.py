@@ -71,7 +71,8 @@ class _Phase:
     """The regions that are up, and the milliseconds that the probes of each took."""
 
     def __init__(self, name: str, up: range) -> None:
-        self.name, self.up = name, up
+        self.name = name
+        self.up = up
         self.samples: dict[int, list[list[float]]] = defaultdict(list)
 
     def results(self) -> list[RegionResult]:
@@ -111,7 +112,8 @@ class RegionsScenario:
 
     async def play(self, demo: Demo) -> None:
         """Measure all regions, then two, and then all again."""
-        cluster, everywhere = demo.cluster, range(len(REGIONS))
+        cluster = demo.cluster
+        everywhere = range(len(REGIONS))
         await self._measure(cluster, _Phase("three regions", everywhere))
         victim = cluster.nodes[0]
         demo.killed_node = victim.info.node
@@ -134,7 +136,8 @@ class RegionsScenario:
         """Time the probes from one region, once the leases are where they are preferred."""
         after = phase.up[(phase.up.index(at) + 1) % len(phase.up)]
         probes = [sql.format(own=REGIONS[at], other=REGIONS[after]) for sql in _PROBES]
-        leaders, samples = {REGIONS[one]: nodes[one].info.node for one in (at, after)}, phase.samples[at]
+        leaders = {REGIONS[one]: nodes[one].info.node for one in (at, after)}
+        samples = phase.samples[at]
         async with await connect(nodes[at]) as conn:
             while not await _is_settled(conn, leaders, probes):  # noqa: ASYNC110 - it asks the cluster
                 await asyncio.sleep(POLL_S)

@@ -64,7 +64,9 @@ class FailurePlan(msgspec.Struct):
         """The next `count` blocks fail at their statement number `at` (1 is the first after BEGIN; COMMIT counts)."""
         if count < 0 or at < 1:
             raise ValueError("count is at least 0, at is at least 1")
-        self.count, self.at, self.fired = count, at, 0
+        self.count = count
+        self.at = at
+        self.fired = 0
 
     def describe(self) -> str:
         """Describe the planned failures, as a line of a cluster's story."""
@@ -163,7 +165,8 @@ class RetryFilter:
     def _note(self, verb: str) -> bool:
         """Count a statement, and return whether it must fail."""
         if verb in ("BEGIN", "START"):
-            self._in_block, self._count = True, 0
+            self._in_block = True
+            self._count = 0
             return False
         if not self._in_block:
             return False
@@ -221,7 +224,9 @@ class RetryFilter:
             else:
                 self._answers.append(_PendingReady(ready=error_bytes(_FAILED_FIELDS) + ready_bytes(b"E")))
         elif kind == "S":
-            own, self._own, self._skipping = b"".join(self._own), [], False
+            own = b"".join(self._own)
+            self._own = []
+            self._skipping = False
             if self._ending:
                 self._ending = False
                 self._end_failed(out, own)

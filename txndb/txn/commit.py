@@ -129,7 +129,8 @@ class Commit:
 
     async def _commit(self, small: bool, *, at_once: bool) -> api.Outcome | None:
         """Commit the present attempt. Returns None if it writes nothing."""
-        txn, keys = self._txn, self._keys
+        txn = self._txn
+        keys = self._keys
         if at_once and self._gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
             if txn.absent:
                 self._absent = list(filter(self._writes.__contains__, txn.absent))
@@ -187,7 +188,8 @@ class Commit:
         if outcome.status == api.COMMITTED:
             self._gateway.clock.observe(outcome.at)
             if self._undecided:
-                done, alone = partial(self._gateway.unregister, txn), partial(self._finish, outcome)
+                done = partial(self._gateway.unregister, txn)
+                alone = partial(self._finish, outcome)
                 self._gateway.finisher.finish(
                     Unfinished(
                         txn.attempt,
@@ -226,7 +228,8 @@ class Commit:
 
     async def _one_phase(self, candidate: Timestamp, small: bool) -> api.Outcome | None:
         """Commit in one phase if all locks lie in one range (M2). Returns None if they do not, or are too many."""
-        txn, keys = self._txn, self._keys
+        txn = self._txn
+        keys = self._keys
         if len(txn.spans) > CHECKED_LOCKS_MAX or txn.passed:
             return None
         descriptor = self._sender.cached(keys[0]) or await self._sender.route(keys[0], self._deadline_us)
@@ -365,7 +368,8 @@ class Commit:
     async def _after_commit_wait(self, at: Timestamp) -> api.Outcome:
         """Return the outcome of a parallel commit once its timestamp has passed (M8, T3). If this node's clock cannot
         tell when that is, the anchor waits."""
-        clock, self._undecided = self._gateway.clock, True
+        clock = self._gateway.clock
+        self._undecided = True
         while clock.within_bound() and (wait_us := clock.wait_us_until_past(at)) <= FUTURE_US_MAX:
             if wait_us <= 0:
                 return api.Outcome(api.COMMITTED, at, [])
@@ -464,7 +468,8 @@ class Commit:
             size += write_bytes
             if part and size > ENTRY_WRITE_BYTES_MAX:
                 yield part
-                part, size = [], write_bytes
+                part = []
+                size = write_bytes
             part.append(key)
         yield part
 
@@ -508,7 +513,8 @@ class Commit:
     async def _validate(self, at: Timestamp) -> None:
         """Everything read and not written is validated at the final c, at the ranges that hold it now (M4)."""
         todo: list[tuple[bytes, bytes | None, Token]] = []
-        spans, writes = self._txn.spans, self._writes
+        spans = self._txn.spans
+        writes = self._writes
         for first in range(0, len(spans), CHECKED_LOCKS_MAX):
             if first:
                 await asyncio.sleep(0)  # a bulk load has hundreds of thousands of locks
@@ -547,7 +553,9 @@ class Commit:
     async def _resolve(self, outcome: api.Outcome, deadline_us: int) -> None:
         if self._undecided:
             outcome = await self._record(outcome.at, deadline_us)
-        sender, attempt, done = self._sender, self._txn.attempt, (outcome.start, outcome.end)
+        sender = self._sender
+        attempt = self._txn.attempt
+        done = (outcome.start, outcome.end)
         if self._gateway.version_in_use < Since.PARALLEL_COMMITS:
             await recovery.finish_decided(
                 sender, attempt, self._anchor, outcome.at, self._asked, done, deadline_us

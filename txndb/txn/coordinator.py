@@ -120,7 +120,8 @@ class SnapshotReads(Reads):
     """A read-only transaction at one timestamp."""
 
     def __init__(self, gateway: Gateway, at: Timestamp | None, read: Read | None = None) -> None:
-        self._gateway, self._sender = gateway, gateway.sender
+        self._gateway = gateway
+        self._sender = gateway.sender
         self._read: Read = read or self._sender.send
         self._at = at
 
@@ -167,7 +168,8 @@ class SnapshotReads(Reads):
         self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
     ) -> list[api.Rows]:
         """Return the first pages of some leading spans, or nothing if the range has moved."""
-        (start, end), (_, limit, reverse, program) = spans[0], options
+        (start, end) = spans[0]
+        (_, limit, reverse, program) = options
         request = api.SnapshotScan(self.fix(), start, end, limit, reverse, program, more=tuple(spans[1:]))
         response = await self._read(start, request, self._sender.deadline_us())
         if isinstance(response, api.Moved):
@@ -188,7 +190,8 @@ class SnapshotReads(Reads):
                 continue
             if not isinstance(response, api.Rows):
                 raise UnavailableError(f"a leaseholder answered {type(response).__name__} to a scan")
-            start, period = response.resume or high, Period(period.since, period.whole, response.newest)
+            start = response.resume or high
+            period = Period(period.since, period.whole, response.newest)
             if response.versions:
                 yield response.versions
             await asyncio.sleep(0)
@@ -223,7 +226,8 @@ class SnapshotReads(Reads):
     ) -> AsyncIterator[list[KeyValue]]:
         """Pairs in [start, end) that pass `program`, as of the snapshot's timestamp, in batches."""
         at = self.fix()
-        left, is_long = limit, False
+        left = limit
+        is_long = False
 
         def read(low: bytes, high: bytes) -> Awaitable[api.Response]:
             return self._read(
@@ -240,7 +244,8 @@ class SnapshotReads(Reads):
                     return
             deadline_us = self._sender.deadline_us()
             descriptor = await route_end(self._sender, start, end, reverse, deadline_us)
-            low, high = max(start, descriptor.start), min(end, descriptor.end)
+            low = max(start, descriptor.start)
+            high = min(end, descriptor.end)
             request = api.SnapshotScan(at, low, high, left, reverse, program)
             try:
                 response = await self._read(low, request, deadline_us)
@@ -322,7 +327,8 @@ class Transaction(Reads, Upgrading):
     _wait_policy = api.BLOCK
 
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
-        self._gateway, self._sender = gateway, gateway.sender
+        self._gateway = gateway
+        self._sender = gateway.sender
         start = self._start = gateway.clock.now()
         attempt = self.attempt = make_attempt_id(
             start, gateway.node, gateway.incarnation, gateway.next_counter()
@@ -460,7 +466,9 @@ class Transaction(Reads, Upgrading):
     def on_wound(self, reason: str, key: bytes = b"", winner: bytes = b"") -> None:
         """Record a wound notice. The next request fails at once, unless the attempt is sealed (M7)."""
         if not self.over and not self.sealed and not self._wound:
-            self._wound, self._wound_key, self._winner = reason, key, winner
+            self._wound = reason
+            self._wound_key = key
+            self._winner = winner
 
     @property
     def is_dead(self) -> bool:
@@ -607,7 +615,9 @@ class Transaction(Reads, Upgrading):
         """Send one request with SKIP_LOCKED, as far as the cluster version allows. Returns None if the range moved."""
         self._check_not_wounded()
         version = self._gateway.version_in_use
-        asked, wait_us, policy = mode, self.lock_wait_us, api.BLOCK
+        asked = mode
+        wait_us = self.lock_wait_us
+        policy = api.BLOCK
         if version >= Since.WAIT_POLICIES:
             policy = api.SKIP_LOCKED
         elif version >= Since.SKIP_LOCKED:
@@ -813,7 +823,8 @@ class Transaction(Reads, Upgrading):
             self._check_not_wounded()
             deadline_us = self._sender.deadline_us()
             descriptor = await route_end(self._sender, start, end, reverse, deadline_us)
-            low, high = max(start, descriptor.start), min(end, descriptor.end)
+            low = max(start, descriptor.start)
+            high = min(end, descriptor.end)
             overlay = self.buffer.keys_between(low, high)
             page_limit = left + len(overlay) if left else 0
             token = self.token_for(descriptor)
@@ -866,9 +877,11 @@ class Transaction(Reads, Upgrading):
     ) -> list[api.Rows]:
         """Lock and return the first pages of some leading spans, or nothing if the range has moved."""
         self._check_not_wounded()
-        (start, end), (lock, limit, reverse, program) = spans[0], options
+        (start, end) = spans[0]
+        (lock, limit, reverse, program) = options
         waits = self.lock_wait_us, self.no_wound, False, self._wait_policy
-        token, more = self.token_for(descriptor), tuple(spans[1:LOCKED_SPANS_MAX])
+        token = self.token_for(descriptor)
+        more = tuple(spans[1:LOCKED_SPANS_MAX])
         request = api.Scan(
             self.meta, token, start, end, _mode(lock), limit, reverse, program, *waits, more, self._grace_us()
         )
@@ -977,7 +990,9 @@ class Transaction(Reads, Upgrading):
     def dead(self, reason: str, key: bytes = b"", winner: bytes = b"") -> RetryError:
         """Mark the attempt as dead and return its error. Everything after this fails with the first reason (K7)."""
         if not self._wound:
-            self._wound, self._wound_key, self._winner = reason, key, winner
+            self._wound = reason
+            self._wound_key = key
+            self._winner = winner
         self._note_loss(self._gateway.lost_upgrades, self._age[1])
         detail = f"Reason: {self._wound}."
         if self._winner:
@@ -1088,7 +1103,8 @@ class Transaction(Reads, Upgrading):
 
     async def bequeath(self) -> api.TxnMeta:
         """Make the id of another attempt, and name it the heir wherever this one holds locks."""
-        gateway, deadline_us = self._gateway, self._sender.deadline_us()
+        gateway = self._gateway
+        deadline_us = self._sender.deadline_us()
         attempt = make_attempt_id(
             gateway.clock.now(), gateway.node, gateway.incarnation, gateway.next_counter()
         )
@@ -1109,7 +1125,9 @@ class Transaction(Reads, Upgrading):
     def become(self, heir: api.TxnMeta) -> None:
         """Go on as the heir, after this attempt was aborted. Tokens stay valid where the locks have passed to it."""
         self._gateway.unregister(self)
-        self.meta, self.attempt, self.sealed = heir, heir.attempt, False
+        self.meta = heir
+        self.attempt = heir.attempt
+        self.sealed = False
         self._gateway.register(self)
         self._tokens.clear()  # an entry without locks has no heir
 
@@ -1178,7 +1196,8 @@ class UnlockedRead(SnapshotReads):
             async for rows in super().scan(start, end, limit=limit, reverse=reverse, program=program):
                 yield rows
             return
-        low, high = start, end
+        low = start
+        high = end
         left = limit or sys.maxsize
         async for rows in super().scan(start, end, reverse=reverse, program=program):
             low, high = (rows[-1][0], high) if reverse else (low, rows[-1][0] + b"\0")

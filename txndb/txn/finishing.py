@@ -43,7 +43,10 @@ class Unfinished:
         done: Callable[[], None],
         alone: Callable[[], Work],
     ) -> None:
-        self.attempt, self.anchor, self.at, self.spans = attempt, anchor, at, spans
+        self.attempt = attempt
+        self.anchor = anchor
+        self.at = at
+        self.spans = spans
         self.is_urgent = is_urgent
         """Whether others probably wait for its locks, so that its steps do not queue."""
         self.done = done
@@ -120,7 +123,8 @@ class Finisher:
                 self.forget(commit.attempt, commit.anchor)
 
     def _leave_alone(self, commit: Unfinished) -> None:
-        alone, commit.alone = commit.alone, None
+        alone = commit.alone
+        commit.alone = None
         if alone is not None:
             self._spawn(alone(), "resolve")
 
@@ -132,8 +136,10 @@ class Finisher:
 
     async def _forget_all(self) -> None:
         await asyncio.sleep(FORGET_AFTER_S)
-        resolved, self._resolved = self._resolved, []
-        sender, deadline_us = self._sender, self._sender.deadline_us(TIMEOUT_US)
+        resolved = self._resolved
+        self._resolved = []
+        sender = self._sender
+        deadline_us = self._sender.deadline_us(TIMEOUT_US)
         ranges: dict[RangeId, tuple[bytes, list[AttemptId]]] = {}
         for attempt, anchor in resolved:
             if (route := sender.cache.find(anchor)) is not None:

@@ -58,7 +58,10 @@ class MultiSpanScan:
     def __init__(
         self, source: Source, sender: Sender, spans: Sequence[Span], options: ScanOptions, *, parallel: bool
     ) -> None:
-        self._source, self._sender, self._spans, self._options = source, sender, spans, options
+        self._source = source
+        self._sender = sender
+        self._spans = spans
+        self._options = options
         self._ranges_max = RANGES_AT_ONCE if parallel else 1
         self._ahead = LOOKED_AHEAD
         self._pages: dict[int, api.Rows] = {}
@@ -66,19 +69,24 @@ class MultiSpanScan:
 
     async def batches(self) -> AsyncIterator[SpanBatch]:
         """Yield the pairs of all spans, in the order of the spans."""
-        source, spans, options, pages = self._source, self._spans, self._options, self._pages
+        source = self._source
+        spans = self._spans
+        options = self._options
+        pages = self._pages
         numbers: list[int] = []
         pairs: list[KeyValue] = []
         for number, (start, end) in enumerate(spans):
             if number not in pages:
                 if pairs:
                     yield numbers, pairs
-                    numbers, pairs = [], []
+                    numbers = []
+                    pairs = []
                 if not await self._request(number):
                     async for batch in one_by_one(source.scan, spans, options, number):
                         yield batch
                     return
-            page, left = pages.pop(number, None), options.limit
+            page = pages.pop(number, None)
+            left = options.limit
             if page is not None and not source.has_writes_in(start, end):
                 numbers += [number] * len(page.rows)
                 pairs += page.rows
@@ -88,7 +96,8 @@ class MultiSpanScan:
                 left = left and left - len(page.rows)
             if pairs:
                 yield numbers, pairs
-                numbers, pairs = [], []
+                numbers = []
+                pairs = []
             async for rest in source.scan(start, end, **options._replace(limit=left)._asdict()):
                 yield [number] * len(rest), rest
         if pairs:
@@ -130,7 +139,8 @@ class MultiSpanScan:
                 else:
                     if len(groups) == RANGES_AT_ONCE:
                         break
-                    descriptor, numbers = await self._sender.route(start, self._sender.deadline_us()), []
+                    descriptor = await self._sender.route(start, self._sender.deadline_us())
+                    numbers = []
                     groups.append((descriptor, numbers))
             if number in self._pages:
                 if numbers is not groups[0][1]:

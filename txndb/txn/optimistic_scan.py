@@ -43,7 +43,8 @@ async def is_unchanged(sender: Sender, attempt: bytes, page: OptimisticPage, at:
 
 
 async def _has_no_new_match(sender: Sender, attempt: bytes, page: OptimisticPage, at: Timestamp) -> bool:
-    start, deadline_us = page.start, sender.deadline_us()
+    start = page.start
+    deadline_us = sender.deadline_us()
     while start < page.end:
         end = min(page.end, (await sender.route(start, deadline_us)).end)
         request = api.SnapshotScan(at, start, end, 0, False, page.program, attempt)

@@ -36,7 +36,8 @@ async def read_ahead(gateway: Gateway, read: ReadPage, start: bytes, end: bytes)
     def begin(low: bytes, high: bytes) -> tuple[asyncio.Task[Any], bytes]:
         return gateway.spawn(for_same_tenant(partial(_some_pages, read, low, high)), "read ahead"), high
 
-    sender, planned = gateway.sender, start
+    sender = gateway.sender
+    planned = start
     while start < end:
         while planned < end and len(tasks) < RANGES_AHEAD:
             high = min(end, (await sender.route(planned, sender.deadline_us())).end)

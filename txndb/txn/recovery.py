@@ -119,7 +119,8 @@ async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_
         if isinstance(response, api.Fenced):
             return None
         if isinstance(response, api.Prepared):
-            at, keys = max(at, response.bound), keys[count:]
+            at = max(at, response.bound)
+            keys = keys[count:]
         elif not isinstance(response, api.Moved):
             raise UnavailableError(f"a participant answered {type(response).__name__} to a fence")
     return at

@@ -217,7 +217,8 @@ class Sender:
 
     def group(self, keys: Sequence[bytes]) -> list[tuple[RangeDescriptor, Sequence[bytes]]]:
         """Cut ascending keys at the ends of the cached ranges. Returns nothing if one of them is not cached."""
-        groups, first = [], 0
+        groups = []
+        first = 0
         while first < len(keys):
             found = self.cache.find(keys[first])
             if found is None:

@@ -30,7 +30,9 @@ async def run(
     attempts = 0
     while True:
         txn = kv.begin(age)
-        age, txn.grace_us = txn.age, 0  # a DDL may wait for it (D2, D6), and no probe follows that wait
+        # a DDL may wait for it (D2, D6), and no probe follows that wait
+        age = txn.age
+        txn.grace_us = 0
         try:
             return await work(txn)
         except RetryError:

@@ -12,7 +12,10 @@ TRACED: Final = ContextVar("traced", default=0)
 """The number of the traced statement that a task works for, or 0."""
 RANGES_READ: Final[ContextVar[set[int] | None]] = ContextVar("ranges read", default=None)
 """Under EXPLAIN ANALYZE, this collects the ranges that answer the requests of the running operator."""
-STATEMENT, CALL, WORK, SYNC = "statement", "call", "work", "sync"
+STATEMENT = "statement"
+CALL = "call"
+WORK = "work"
+SYNC = "sync"
 LOG_ROUND: Final = "log round"
 
 
@@ -75,7 +78,8 @@ class StatementTrace(msgspec.Struct, frozen=True):
         found = [f"Trace: {'at ms':>9} {'for ms':>9}"]
         for span in self.spans:
             first, last = (min(int(share * width), width - 1) for share in self.place(span))
-            at_us, for_us = span.start_us - self.spans[0].start_us, span.end_us - span.start_us
+            at_us = span.start_us - self.spans[0].start_us
+            for_us = span.end_us - span.start_us
             times = f"{at_us / 1000:9.3f} {for_us / 1000:9.3f}"
             found.append(
                 f"node {span.node} {times} |{' ' * first + '#' * (last - first + 1):{width}}| {span.label}"

@@ -37,7 +37,8 @@ def spans_to_release(undone: Sequence[bytes | Span], kept: Locks) -> list[Span]:
 def _subtract(spans: Iterable[Span], holes: Sequence[Span]) -> list[Span]:
     """The parts of `spans` that lie in none of `holes`. Both are sorted."""
     left: list[Span] = []
-    at, reached = 0, b""
+    at = 0
+    reached = b""
     for start, end in spans:
         reached = max(reached, start)
         while at < len(holes) and holes[at][0] < end:

@@ -111,7 +111,8 @@ class Bank:
             read = await client.statement(
                 f"SELECT balance, version FROM accounts WHERE {key} = $1{lock}", (account,)
             )
-            balance, version = read.rows[0][0] + change, read.rows[0][1] + 1
+            balance = read.rows[0][0] + change
+            version = read.rows[0][1] + 1
             if balance < 0:
                 return None
             await client.statement(

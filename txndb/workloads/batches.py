@@ -70,8 +70,10 @@ class Batches:
 
     async def _change(self, client: SqlClient, key: int, where: str) -> None:
         rng = client.rng
-        old, self._values = self._last.get(key, 0), self._values + 1
-        new, update = self._values, f"UPDATE batched SET v = $2 WHERE {where} AND v = $3"
+        old = self._last.get(key, 0)
+        self._values = self._values + 1
+        new = self._values
+        update = f"UPDATE batched SET v = $2 WHERE {where} AND v = $3"
 
         async def insert() -> bool:
             try:

@@ -97,7 +97,9 @@ class Books:
 
     def _drawn(self, statements: Sequence[str]) -> list[str]:
         rng = self.rng
-        k, n, when = rng.randrange(_KEYS), rng.randrange(1, 10_000), rng.choice(("DEFERRED", "IMMEDIATE"))
+        k = rng.randrange(_KEYS)
+        n = rng.randrange(1, 10_000)
+        when = rng.choice(("DEFERRED", "IMMEDIATE"))
         return [sql.format(k=k, n=n, when=when) for sql in statements]
 
     async def set_up(self, client: SqlClient) -> None:

@@ -70,8 +70,11 @@ class Counter:
         amount = 1 + rng.randrange(5)
         if self.negative and rng.random() < 0.3:
             amount = -amount
-        shard, style, lock = rng.randrange(self.shards), rng.randrange(4), rng.random() < 0.5
-        other, moved = rng.randrange(self.shards), rng.randrange(1000)
+        shard = rng.randrange(self.shards)
+        style = rng.randrange(4)
+        lock = rng.random() < 0.5
+        other = rng.randrange(self.shards)
+        moved = rng.randrange(1000)
         upsert = (
             "INSERT INTO counters (shard, c, n) VALUES ($1, $2, $3) "
             "ON CONFLICT (shard, c) DO UPDATE SET n = counters.n + excluded.n"

@@ -187,7 +187,9 @@ class Ddl:
 
     async def _write(self, client: SqlClient) -> None:
         rng = client.rng
-        key, value, draw = rng.randrange(KEYS), self._value(), rng.random()
+        key = rng.randrange(KEYS)
+        value = self._value()
+        draw = rng.random()
         dawdle = self._dawdling(client)
 
         async def put() -> int:
@@ -266,7 +268,8 @@ class Ddl:
             # A catalog query alone holds off no DDL (D10).
             await client.statement("SELECT k FROM items LIMIT 0")
             ((old,),) = (await client.statement(_X_COLUMN)).rows
-            drop, add = f"DROP COLUMN {old}", f"ADD COLUMN x{value} BIGINT NOT NULL DEFAULT {value}"
+            drop = f"DROP COLUMN {old}"
+            add = f"ADD COLUMN x{value} BIGINT NOT NULL DEFAULT {value}"
             if at_once:
                 await client.statement(f"ALTER TABLE items {drop}, {add}")
             else:

@@ -72,7 +72,9 @@ class ForeignKeyTables:
             await self._recreate(client)
             return
         self._children += 1
-        sql, parent, child = self.rng.choice(_CHANGES), self.rng.randrange(_PARENTS), self._children
+        sql = self.rng.choice(_CHANGES)
+        parent = self.rng.randrange(_PARENTS)
+        child = self._children
         values = (parent, child)[: sql.count("$")]
         pause_s = self.rng.random() * _PAUSE_S if self.rng.random() < _SLOW else 0.0
 
@@ -139,7 +141,8 @@ class ForeignKeyTables:
 
     async def _import(self, client: SqlClient) -> None:
         assert self._exported is not None
-        (identifier, expected), self._exported = self._exported, None
+        (identifier, expected) = self._exported
+        self._exported = None
 
         async def read() -> tuple[set[int], set[int]]:
             await client.statement(f"SET TRANSACTION SNAPSHOT '{identifier}'")

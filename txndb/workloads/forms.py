@@ -42,7 +42,8 @@ class Forms:
     async def change(self, client: SqlClient) -> None:
         """Change the representation of a row's values."""
         rng = self.rng
-        sql, values = rng.choice(_CHANGES), (rng.randrange(_ROWS), rng.choice(_NUMBERS), rng.choice(_FLOATS))
+        sql = rng.choice(_CHANGES)
+        values = (rng.randrange(_ROWS), rng.choice(_NUMBERS), rng.choice(_FLOATS))
 
         async def perform() -> None:
             await client.single(sql, values, writes=True)

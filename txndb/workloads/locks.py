@@ -64,7 +64,8 @@ class Locks:
     async def operate(self, client: SqlClient) -> None:
         await meet(client, 0.5)
         key = client.rng.choice(self.keys)
-        lock, undone = client.rng.choice(_KINDS[key]).format(k=key), client.rng.random() < 0.5
+        lock = client.rng.choice(_KINDS[key]).format(k=key)
+        undone = client.rng.random() < 0.5
 
         async def take() -> bool:
             # A transaction that always queued behind nine others would outlast the simulator's short limits.

@@ -74,7 +74,8 @@ class LongFork:
             self._groups += 1
         key = self._unwritten.pop(rng.randrange(len(self._unwritten)))
         micro: Micro = ["w", key, 1 + key]
-        in_block, ballast = rng.random() < 0.7, rng.randrange(1000)
+        in_block = rng.random() < 0.7
+        ballast = rng.randrange(1000)
 
         async def perform() -> list[Micro]:
             if in_block:  # also write elsewhere, so that the commit spans two ranges and takes longer

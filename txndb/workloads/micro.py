@@ -51,7 +51,8 @@ class ActiveKeys:
         slot = self._live.index(key)
         self._writes[slot] += 1
         if self._writes[slot] >= self._writes_max:
-            self._live[slot], self._writes[slot] = self.used, 0
+            self._live[slot] = self.used
+            self._writes[slot] = 0
             self.used += 1
 
 
@@ -68,7 +69,8 @@ class MicroOpRunner:
     async def micro(self, execute: Execute, micro: Micro, *, lock: bool) -> Micro:
         """Perform one micro-operation, and return it with the value read."""
         f, key, value = micro
-        cells, row = self.tables[key % len(self.tables)], key // len(self.tables)
+        cells = self.tables[key % len(self.tables)]
+        row = key // len(self.tables)
         if f == "r":
             return [f, key, await cells.read(execute, row, lock=lock)]
         await cells.write(execute, row, value)
@@ -87,7 +89,8 @@ class MicroOpRunner:
 
     async def together(self, client: SqlClient, micros: Sequence[Micro], begin: str = "BEGIN") -> list[Micro]:
         """Run micro-operations in one transaction. If it writes, some reads lock and some writes are first undone."""
-        rng, writes = client.rng, begin == "BEGIN"
+        rng = client.rng
+        writes = begin == "BEGIN"
         lock_p, undo_p = (rng.choice((0.0, 0.3)), rng.choice((0.0, 0.0, 0.3))) if writes else (0.0, 0.0)
         locks = [rng.random() < lock_p for _ in micros]
         first_write = next((i for i, micro in enumerate(micros) if micro[0] != "r"), len(micros))

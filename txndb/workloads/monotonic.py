@@ -83,7 +83,8 @@ class Monotonic:
     async def _add(self, client: SqlClient, key: int) -> None:
         rng = client.rng
         self._invoked += 1
-        unique, target = self._invoked, rng.randrange(_TABLES)
+        unique = self._invoked
+        target = rng.randrange(_TABLES)
         order = rng.sample(range(_TABLES), _TABLES)
         by_order = rng.random() < 0.5
 

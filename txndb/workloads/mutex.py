@@ -84,7 +84,8 @@ class Mutex:
 
     async def _acquire(self, client: SqlClient, key: int) -> None:
         self._tokens += 1
-        token, table = self._tokens, f"lock{key % _TABLES}"
+        token = self._tokens
+        table = f"lock{key % _TABLES}"
         style = client.rng.randrange(3)
         insert = f"INSERT INTO {table} (k, holder, grants) VALUES ($1, $2, 1)"
         update = f"UPDATE {table} SET holder = $2, grants = grants + 1 WHERE k = $1 AND holder IS NULL"

@@ -48,7 +48,8 @@ class Queue:
 
     async def _dequeue(self, client: SqlClient, number: int) -> None:
         rng = client.rng
-        query, at_once = _NEXT.format(rng.choice(("UPDATE", "NO KEY UPDATE"))), rng.random() < 0.3
+        query = _NEXT.format(rng.choice(("UPDATE", "NO KEY UPDATE")))
+        at_once = rng.random() < 0.3
         begin = rng.choice(("BEGIN", READ_COMMITTED))
 
         async def take() -> int:

@@ -74,7 +74,8 @@ class SetWorkload:
         rng = client.rng
         element = self._added
         self._added += 1
-        key, style = element // _ADDS_PER_KEY, rng.random()
+        key = element // _ADDS_PER_KEY
+        style = rng.random()
         insert = f"INSERT INTO set{element % _TABLES} (place, e, s) VALUES ($1, $2, $3)"
         row = (element * _SCATTER % _PLACES, element, key)
 
@@ -85,7 +86,8 @@ class SetWorkload:
             await client.statement("ROLLBACK TO SAVEPOINT before")
             await client.statement(insert, row)
 
-        other, place = rng.randrange(element + 1), rng.randrange(_PLACES)
+        other = rng.randrange(element + 1)
+        place = rng.randrange(_PLACES)
 
         async def counted() -> None:
             """Counts, and moves another element: its row gets another primary key, perhaps in another range."""

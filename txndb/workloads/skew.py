@@ -60,7 +60,8 @@ class Skew:
             self._halves += [(self._keys, 0), (self._keys, 1)]
             self._keys += 1
         key, half = self._halves.pop()
-        way, value = client.rng.choice(_WAYS), [key, [None, key] if half else [key, None]]
+        way = client.rng.choice(_WAYS)
+        value = [key, [None, key] if half else [key, None]]
 
         async def insert_if_absent() -> bool:
             if not await _is_absent(client, way, key, 1 - half):

@@ -42,7 +42,8 @@ class UniqueIds:
     async def operate(self, client: SqlClient) -> None:
         await meet(client, 0.6)
         rng = client.rng
-        table, style = rng.randrange(_TABLES), rng.random()
+        table = rng.randrange(_TABLES)
+        style = rng.random()
         self._notes += 1
         note = self._notes
         insert = f"INSERT INTO ids{table} (note) VALUES ($1) RETURNING id"

@@ -161,7 +161,8 @@ def _nonadjacent(graph: Graph, inside: dict[int, int], mask: int, found: CyclesB
     """Nodes of the product: twice the node, plus the bit."""
 
     def successors(state: int) -> list[int]:
-        node, bit = state >> 1, state & 1
+        node = state >> 1
+        bit = state & 1
         out = []
         for target, bits in graph.succ[node].items():
             if inside.get(target) != inside[node]:

@@ -19,7 +19,12 @@ from typing import Any
 from txndb.checkers.elle.txns import Txn
 from txndb.limits import ELLE_PAIRS_MAX
 
-WW, WR, RW, PROCESS, REALTIME, VIA = 1, 2, 4, 8, 16, 32
+WW = 1
+WR = 2
+RW = 4
+PROCESS = 8
+REALTIME = 16
+VIA = 32
 NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
 REACH_BLOCK = 8192
 """Nodes whose reachability is computed at once: bounds memory at this many bits a node."""
@@ -89,7 +94,8 @@ class Graph:
 
     def step(self, mask: int) -> Successors:
         """The successors by edges of `mask`; what enters a hub leaves it."""
-        succ, mask = self.succ, mask | VIA
+        succ = self.succ
+        mask = mask | VIA
         return lambda node: [b for b, bits in succ[node].items() if bits & mask]
 
     def count(self) -> dict[str, int]:

@@ -75,7 +75,8 @@ def build(ops: Sequence[Op], model: str, assume: tuple[str, ...] = ()) -> tuple[
     txns = transactions(ops)
     facts = Facts(txns, model)
     graph = Graph(txns.all)
-    list_keys, register_keys = lists.observe(facts), registers.observe(facts)
+    list_keys = lists.observe(facts)
+    register_keys = registers.observe(facts)
     for list_key in list_keys:
         lists.infer(facts, graph, list_key)
     for register_key in register_keys:

@@ -193,7 +193,8 @@ def infer(facts: Facts, graph: Graph, at: ListKey) -> None:
 def _incompatible(facts: Facts, at: ListKey) -> None:
     for read, _ in at.divergent[:ELLE_EXAMPLES_MAX]:
         assert at.longest is not None
-        a, b = facts.name(read.node), facts.name(at.longest.node)
+        a = facts.name(read.node)
+        b = facts.name(at.longest.node)
         text = (
             f"{a} read key {show(at.key)} as {_list(read.value)}, {b} as {_list(at.longest.value)}: "
             "neither is a prefix of the other, so one of them saw what never was"

@@ -20,7 +20,9 @@ from txndb.checkers.verdict import Anomaly, Verdict
 
 COLOURS = {"ww": "#8a4b08", "wr": "#0b6e4f", "rw": "#a61e1e", "process": "#5b4b8a", "realtime": "#1f5f99"}
 """Dark enough to be read on white, and apart for those who see no red or green."""
-_CHAR_PX, _LINE_PX, _PAD_PX = 7, 16, 8
+_CHAR_PX = 7
+_LINE_PX = 16
+_PAD_PX = 8
 
 
 def dot(verdict: Verdict, ops: Sequence[Op]) -> str:
@@ -69,7 +71,8 @@ def svg(verdict: Verdict, ops: Sequence[Op]) -> str:
     """
     by_index = {txn.index: txn for txn in transactions(ops).all}
     panels: list[str] = []
-    width, top = 320.0, 0.0
+    width = 320.0
+    top = 0.0
     for anomaly in verdict.anomalies:
         body, panel_width, height = (
             _panel(anomaly, by_index) if anomaly.cycle else timeline.panel(anomaly, ops)
@@ -77,9 +80,11 @@ def svg(verdict: Verdict, ops: Sequence[Op]) -> str:
         if not body:
             continue
         panels.append(f'<g transform="translate(0 {top:.0f})">{body}</g>')
-        width, top = max(width, panel_width), top + height
+        width = max(width, panel_width)
+        top = top + height
     if not panels:
-        panels, top = ['<text x="16" y="28">nothing to show</text>'], 48.0
+        panels = ['<text x="16" y="28">nothing to show</text>']
+        top = 48.0
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width:.0f}" height="{top:.0f}" '
         f'viewBox="0 0 {width:.0f} {top:.0f}" font-family="monospace" font-size="12">\n'
@@ -107,7 +112,8 @@ def _panel(anomaly: Anomaly, by_index: dict[int, Txn]) -> tuple[str, float, floa
     # Neighbours on the ellipse must not overlap, and the arrows between them need room.
     radius_x = max(box_w * 0.75 + 60, box_w * count / math.pi * 0.62)
     radius_y = max(box_h * 0.75 + 50, box_h * count / math.pi * 0.62)
-    middle_x, middle_y = radius_x + box_w / 2 + 24, radius_y + box_h / 2 + 48
+    middle_x = radius_x + box_w / 2 + 24
+    middle_y = radius_y + box_h / 2 + 48
     centres = []
     for place in range(count):
         angle = 2 * math.pi * place / count - math.pi / 2
@@ -122,9 +128,11 @@ def _panel(anomaly: Anomaly, by_index: dict[int, Txn]) -> tuple[str, float, floa
 
 def _arrow(start: tuple[float, float], end: tuple[float, float], box: tuple[float, float], kind: str) -> str:
     """A curve from box to box, bent to the left so that two opposite arrows stay apart."""
-    dx, dy = end[0] - start[0], end[1] - start[1]
+    dx = end[0] - start[0]
+    dy = end[1] - start[1]
     length = math.hypot(dx, dy)
-    bend_x, bend_y = dy / length * min(60, length / 4), -dx / length * min(60, length / 4)
+    bend_x = dy / length * min(60, length / 4)
+    bend_y = -dx / length * min(60, length / 4)
     knee = ((start[0] + end[0]) / 2 + bend_x, (start[1] + end[1]) / 2 + bend_y)
     x1, y1 = _border(start, knee, box)
     x2, y2 = _border(end, knee, box)
@@ -142,7 +150,8 @@ def _border(
     centre: tuple[float, float], towards: tuple[float, float], box: tuple[float, float]
 ) -> tuple[float, float]:
     """Where the line from the centre of a box leaves it."""
-    dx, dy = towards[0] - centre[0], towards[1] - centre[1]
+    dx = towards[0] - centre[0]
+    dy = towards[1] - centre[1]
     scale = min(
         (box[0] / 2 + 2) / abs(dx) if dx else math.inf, (box[1] / 2 + 2) / abs(dy) if dy else math.inf, 1.0
     )
@@ -150,7 +159,9 @@ def _border(
 
 
 def _box(x: float, y: float, width: float, height: float, lines: Iterable[str]) -> str:
-    left, top, bold = x - width / 2, y - height / 2, ' font-weight="bold"'
+    left = x - width / 2
+    top = y - height / 2
+    bold = ' font-weight="bold"'
     text = "".join(
         f'<text x="{left + _PAD_PX:.1f}" y="{top + _PAD_PX + (n + 1) * _LINE_PX - 4:.1f}"'
         f"{bold if n == 0 else ''}>{escape(line)}</text>"

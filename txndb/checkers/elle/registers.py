@@ -159,11 +159,14 @@ def _dirty_reads(facts: Facts, at: RegisterKey) -> None:
         writer = facts.writer(at.key, value)
         if writer is None or writer.node == node or value in reported or len(reported) == ELLE_EXAMPLES_MAX:
             continue
-        name, key = facts.name(writer.node), show(at.key)
+        name = facts.name(writer.node)
+        key = show(at.key)
         if facts.failed(writer.node):
-            kind, text = "G1a", f"but {name}, which wrote it, failed"
+            kind = "G1a"
+            text = f"but {name}, which wrote it, failed"
         elif not writer.final:
-            kind, text = "G1b", f"but {name}, which wrote it, then wrote another value to that key"
+            kind = "G1b"
+            text = f"but {name}, which wrote it, then wrote another value to that key"
         else:
             continue
         reported.add(value)

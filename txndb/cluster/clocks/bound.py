@@ -55,7 +55,10 @@ OUTGROWN_MAX_US = 50_000
 """E follows a member's own error only up to here, and beyond it that member stops serving. Otherwise a host whose time
 daemon reaches no server would permanently slow every commit in the cluster."""
 
-ASK, WIDEN_EARLIEST, WIDEN_LATEST, SETTLED = 0, 1, 2, 3
+ASK = 0
+WIDEN_EARLIEST = 1
+WIDEN_LATEST = 2
+SETTLED = 3
 
 
 class BoundCall(msgspec.Struct, frozen=True, array_like=True):
@@ -109,7 +112,8 @@ class ClockBound:
 
     def is_outgrown(self) -> bool:
         """Return whether this member's error is about to exceed E and a raise can help. Called once a second."""
-        known, before_us = self._node.identity, self._error_us
+        known = self._node.identity
+        before_us = self._error_us
         self._error_us = error_us = self._node.env.time.error_us()
         # A fixed error does not grow.
         soon_us = error_us + GROWTH_US if error_us > before_us else error_us
@@ -223,7 +227,8 @@ class ClockBound:
         return (await self._take(call)).to_bytes(8, "big")
 
     async def _take(self, call: BoundCall) -> int:
-        node, bound_us = self._node, call.bound_us
+        node = self._node
+        bound_us = call.bound_us
         error_us = node.env.time.error_us(call.off_host)
         if node.identity.left_host and error_us > max(node.identity.latest_bound_us, OUTGROWN_MAX_US):
             error_us = 0  # invariant 3
@@ -267,7 +272,8 @@ class ClockBound:
         self, earliest_us: int, latest_us: int, *, off_host: bool = False, settled_us: int = 0
     ) -> None:
         """Use and sync an E that is at least this wide (invariants 2 and 4)."""
-        node, clock = self._node, self._node.clock
+        node = self._node
+        clock = self._node.clock
 
         async def remember() -> None:
             # Read and replace in one step: a call of another raise may arrive in the same turn of the loop.

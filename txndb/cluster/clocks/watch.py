@@ -117,7 +117,8 @@ class ClockWatch:
     async def _ask(
         self, asked: list[Member], others: Mapping[NodeId, Member]
     ) -> list[tuple[ClockReading, bool]]:
-        span_us, asked_us = 2 * self._clock.error_bound_us, self._env.time.monotonic_us()
+        span_us = 2 * self._clock.error_bound_us
+        asked_us = self._env.time.monotonic_us()
         addresses = sorted({member.address for member in asked if member.address})
         answers = await asyncio.gather(*[compare(self._env, address, span_us) for address in addresses])
         found = [told for told in answers if told is not None and told[0].node in others]

@@ -66,7 +66,8 @@ def _converted(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, Colum
     """Return a column's values, the scales of numerics, and their summary."""
     if column.kind == "decimal":
         return _numerics(stored, _TYPES[column.duckdb_type])
-    values, summary = pa.array(stored, _TYPES[column.duckdb_type]), ColumnSummary()
+    values = pa.array(stored, _TYPES[column.duckdb_type])
+    summary = ColumnSummary()
     if column.kind in ("int", "float") and values.null_count < len(values):
         numbers = (values.drop_null() if values.null_count else values).to_numpy()
         if column.kind == "int":
@@ -79,13 +80,15 @@ def _converted(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, Colum
 
 
 def _numerics(stored: list[Any], arrow_type: Any) -> tuple[Any, Any, ColumnSummary]:
-    digits, scales = {}, {}
+    digits = {}
+    scales = {}
     for text in filter(None, set(stored)):
         whole, _, fraction = (f"{Decimal(text):f}" if "E" in text else text).partition(".")
         digits[text], scales[text] = int(whole + fraction), len(fraction)  # this refuses NaN and infinities
     summary = ColumnSummary()
     if scales:
-        low, high = min(scales.values()), max(scales.values())
+        low = min(scales.values())
+        high = max(scales.values())
         if high > SCALE_MAX:
             raise ValueError("a numeric has too many digits")
         at_highest = (

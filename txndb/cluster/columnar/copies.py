@@ -66,7 +66,8 @@ class NodeCopies:
     """The copies of one node."""
 
     def __init__(self, node: NodeRole, services: SqlServices) -> None:
-        self._node, self._services = node, services
+        self._node = node
+        self._services = services
         self.workers = DuckWorkers(node, services.budget)
         self.after_write: Callable[[], None] = lambda: None
         self._interests: dict[str, Interest] = {}
@@ -85,7 +86,8 @@ class NodeCopies:
         """Count a query's wish for a copy, and begin to build it if that is enough."""
         now_us = self._node.env.time.monotonic_us()
         interest = self._interests.setdefault(table.name, Interest(table, now_us))
-        interest.asked_us, interest.requests = now_us, interest.requests + 1
+        interest.asked_us = now_us
+        interest.requests = interest.requests + 1
         if interest.copy is not None and not _serves(interest.copy, table):
             self._drop(interest)
         if interest.copy is None and now_us >= interest.refused_until_us:
@@ -184,7 +186,8 @@ class NodeCopies:
 
     def _drop(self, interest: Interest, reason: str = "") -> None:
         """Drop a copy. With a reason it is not built again for a while."""
-        copy, interest.copy = interest.copy, None
+        copy = interest.copy
+        interest.copy = None
         if copy is None:
             return
         copy.is_dropped = True
@@ -212,8 +215,10 @@ class NodeCopies:
         self.after_write()
 
     def _on_write(self, batch: WriteBatch) -> None:
-        copies, starts = self._by_start, self._starts
-        first, end = starts[0], copies[-1].end
+        copies = self._by_start
+        starts = self._starts
+        first = starts[0]
+        end = copies[-1].end
         for op in batch.ops:
             if op[0] == DELETE_RANGE:
                 for copy in copies:
@@ -270,7 +275,8 @@ class NodeCopies:
     def reports(self) -> list[CopyReport]:
         found = []
         for interest in self._interests.values():
-            copy, head = interest.copy, (self._node.node, interest.table.table_id)
+            copy = interest.copy
+            head = (self._node.node, interest.table.table_id)
             if copy is None:
                 state = "dropped" if interest.reason else "wanted"
                 found.append(CopyReport(*head, state, None, None, None, None, interest.reason or None))

@@ -50,14 +50,17 @@ class Copy:
     def __init__(
         self, table: CopiedTable, name: str, engine: Engine, workers: DuckWorkers, lowest: Timestamp
     ) -> None:
-        self.table, self.lowest = table, lowest
+        self.table = table
+        self.lowest = lowest
         self.start, self.end = data_span(*table.span)
         self.is_built = self.is_dropped = False
         self.clears = 0
         """How often a span of it was cleared. A query that has seen this change may have missed rows."""
         self.versions = self.size_bytes = self.pending_bytes = 0
         """The size is that before compression."""
-        self._name, self._engine, self._workers = f"copies.{name}", engine, workers
+        self._name = f"copies.{name}"
+        self._engine = engine
+        self._workers = workers
         self._built_to = self.start
         self._last_read = b"", 0
         """The key and the timestamp of the version before `_built_to`."""
@@ -90,7 +93,8 @@ class Copy:
 
     def visible_rows(self, at: Timestamp, spans: Sequence[Span] | None, parameters: dict[str, Any]) -> str:
         """Return the subquery of the rows at a timestamp, in some spans or in all, and add its parameters."""
-        parameters["at"], stamp = at, "CAST($at AS UBIGINT)"
+        parameters["at"] = at
+        stamp = "CAST($at AS UBIGINT)"
         tests = " OR ".join(self._key_test(*data_span(start, end), parameters) for start, end in spans or ())
         return (
             f"(SELECT * FROM {self._name} WHERE born <= {stamp} AND died > {stamp} AND ({tests or 'true'}))"
@@ -108,7 +112,8 @@ class Copy:
         """Note a change that the engine has made. The build reads for itself what lies ahead of it."""
         kind, key, value = op
         if kind == DELETE_RANGE:
-            key, value = max(key, self.start), min(value, self._built_to)
+            key = max(key, self.start)
+            value = min(value, self._built_to)
             if key >= value:
                 return
             op = kind, key, value
@@ -153,14 +158,23 @@ class Copy:
 
     def _read_page(self) -> Any:
         """Read the next keys' versions above `lowest`, and the last one of each before that."""
-        keys, born, died, rows = list[bytes](), [], [], []
-        prefix, iterate, (row, newer) = len(self.start), self._engine.iterate, self._last_read
-        pairs, passed, size = iterate(self._built_to, self.end), 0, 0
+        keys = list[bytes]()
+        born = []
+        died = []
+        rows = []
+        prefix = len(self.start)
+        iterate = self._engine.iterate
+        (row, newer) = self._last_read
+        pairs = iterate(self._built_to, self.end)
+        passed = 0
+        size = 0
         self._built_to = self.end
         while (pair := next(pairs, None)) is not None:
             key, stored = pair
             if key[:-8] != row:
-                row, newer, passed = key[:-8], TIMESTAMP_MAX, 0
+                row = key[:-8]
+                newer = TIMESTAMP_MAX
+                passed = 0
             elif newer <= self.lowest:
                 if (passed := passed + 1) == WALK_MAX:
                     pairs = iterate(row + b"\xff" * 9, self.end)
@@ -170,9 +184,11 @@ class Copy:
             born.append(at)
             died.append(newer if stored else at)
             rows.append(stored and decode_value(stored))
-            newer, size = at, size + len(stored)
+            newer = at
+            size = size + len(stored)
             if len(keys) >= STEP_VERSIONS or size >= STEP_BYTES:
-                self._built_to, self._last_read = key + b"\0", (row, at)
+                self._built_to = key + b"\0"
+                self._last_read = (row, at)
                 break
         return self._converter.convert(keys, born, died, rows)
 
@@ -185,7 +201,9 @@ class Copy:
     async def fold(self) -> None:
         """Bring DuckDB up to the engine's state at the time of the call, at least."""
         async with self._lock:
-            pending, self._pending, self.pending_bytes = self._pending, [], 0
+            pending = self._pending
+            self._pending = []
+            self.pending_bytes = 0
             for is_clear, group in groupby(pending, lambda op: op[0] == DELETE_RANGE):
                 ops = list(group)
                 for _, start, end in ops if is_clear else ():
@@ -238,6 +256,7 @@ class Copy:
     async def compact(self, lowest: Timestamp) -> None:
         """Remove the versions that no query at or above `lowest` sees."""
         async with self._lock:
-            self.lowest, self._dead = max(self.lowest, lowest), 0
+            self.lowest = max(self.lowest, lowest)
+            self._dead = 0
             await self._delete("died <= $lowest AND died > born", {"lowest": self.lowest})
             await self._workers.checkpoint()

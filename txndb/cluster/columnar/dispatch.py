@@ -74,7 +74,8 @@ class ClusterCopies(ColumnarCopies):
     """The columnar copies of all nodes, as the sessions of one node use them."""
 
     def __init__(self, node: NodeRole, services: SqlServices) -> None:
-        self.node, self.result_bytes_max = node, services.budget.statement_bytes
+        self.node = node
+        self.result_bytes_max = services.budget.statement_bytes
         self.copies = NodeCopies(node, services)
         self.local = LocalReads(node, self.copies)
         node.member_calls.answer(_TASK, Task, self._on_task)
@@ -116,7 +117,9 @@ class ClusterCopies(ColumnarCopies):
 
     async def _pieces(self, table: CopiedTable) -> list[Piece]:
         """Cut a table at the ends of its ranges. The pieces cover it exactly once, whatever happens to the ranges."""
-        (start, end), sender, pieces = table.span, self.node.sender, []
+        (start, end) = table.span
+        sender = self.node.sender
+        pieces = []
         while start < end:
             try:
                 found = await sender.describe(start, sender.deadline_us(GIVE_UP_US), measure=False)
@@ -188,8 +191,10 @@ class LocalRead:
     is_distributed = False
 
     def __init__(self, cluster: ClusterCopies, current: CurrentCopies) -> None:
-        self._cluster, self._current = cluster, current
-        self.summaries, self.nodes = current.summaries, {int(cluster.node.node)}
+        self._cluster = cluster
+        self._current = current
+        self.summaries = current.summaries
+        self.nodes = {int(cluster.node.node)}
 
     async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
         return await self._cluster.local.run(self._current, sql, self._cluster.result_bytes_max)
@@ -199,7 +204,8 @@ class RemoteRead:
     """A `ColumnarRead` that needs other nodes. Each of them brings its copies up to the snapshot for each task."""
 
     def __init__(self, cluster: ClusterCopies, demand: Demand, pieces: list[list[Piece]]) -> None:
-        self._cluster, self._demand = cluster, demand
+        self._cluster = cluster
+        self._demand = demand
         self._pieces = {table.name: own for table, own in zip(demand.tables, pieces, strict=True)}
         every = [piece for own in pieces for piece in own]
         holders = Counter(node for piece in every for node in piece.holders)
@@ -229,7 +235,8 @@ class RemoteRead:
                 }
 
     async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
-        cluster, workers = self._cluster, self._cluster.copies.workers
+        cluster = self._cluster
+        workers = self._cluster.copies.workers
         await workers.start()
         asked = [(one.table, one.sql) for one in fragments] if self.is_distributed else [(None, sql)]
         results = await in_parallel(self._compute(*one) for one in asked)

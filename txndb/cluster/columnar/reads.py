@@ -60,7 +60,8 @@ class LocalReads:
     """Runs tasks on this node."""
 
     def __init__(self, node: NodeRole, copies: NodeCopies) -> None:
-        self._node, self._copies = node, copies
+        self._node = node
+        self._copies = copies
         self._waiters: list[asyncio.Future[None]] = []
         copies.after_write = self._wake
 
@@ -97,7 +98,9 @@ class LocalReads:
 
     async def run(self, current: CurrentCopies, sql: ColumnarSql, bytes_max: int) -> Any:
         """Run a query on prepared copies, and return an Arrow table."""
-        task, text, parameters = current.task, sql.text, dict(sql.parameters)
+        task = current.task
+        text = sql.text
+        parameters = dict(sql.parameters)
         for copy, _ in current.copies:
             text = text.replace(
                 copy.table.placeholder, copy.visible_rows(task.demand.at, task.spans, parameters)
@@ -127,7 +130,8 @@ class LocalReads:
             if not (states := self.replicas(start, end)):
                 raise ColumnarError("the node has no replica of a range")
             for state in states:
-                low, high = max(start, state.descriptor.start), min(end, state.descriptor.end)
+                low = max(start, state.descriptor.start)
+                high = min(end, state.descriptor.end)
                 if not state.gc_threshold <= at <= readable_ts(state, low, high):
                     pieces.append((low, high))
         await in_parallel(self._catch_up_with_leaseholder(start, end, at) for start, end in pieces)

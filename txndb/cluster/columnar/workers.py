@@ -24,11 +24,13 @@ class DuckWorkers:
     """A node's DuckDB and its threads. A call that is cancelled is interrupted."""
 
     def __init__(self, node: NodeRole, budget: Budget) -> None:
-        self._node, self._budget = node, budget
+        self._node = node
+        self._budget = budget
         self._database: DuckDatabase | None = None
         self._writer: IoExecutor | None = None
         self._idle: asyncio.Queue[IoExecutor] = asyncio.Queue()
-        self._starting, self._alone = asyncio.Lock(), asyncio.Lock()
+        self._starting = asyncio.Lock()
+        self._alone = asyncio.Lock()
         self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
         self.used_us = 0
         """When `start` was last called."""
@@ -46,7 +48,8 @@ class DuckWorkers:
             await asyncio.shield(self._node.spawn(self._open(), "starting DuckDB"))
 
     async def _open(self) -> None:
-        env, limits = self._node.env, self._node.limits
+        env = self._node.env
+        limits = self._node.limits
         async with self._starting:
             if self._writer is None:
                 self._writer = env.open_worker("txndb-copies")
@@ -66,7 +69,8 @@ class DuckWorkers:
     async def stop(self) -> None:
         """Interrupt all calls, and delete the database. The next `start` makes an empty one."""
         async with self._starting:
-            database, self._database = self._database, None
+            database = self._database
+            self._database = None
             for connection, call in self._running.items():
                 self._interrupt(connection, call)
             if self._running:

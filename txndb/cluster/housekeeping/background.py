@@ -284,7 +284,8 @@ class BackgroundTasks:
         started."""
         waiting = 0
         for slot in list(self._node.store.slots.values()):
-            replica, state = slot.replica, slot.replica.state
+            replica = slot.replica
+            state = slot.replica.state
             if replica.leaseholder is None:
                 continue
             live = self._node.live_peers

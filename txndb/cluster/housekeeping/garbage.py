@@ -138,8 +138,10 @@ class GarbageCollector:
         holder = replica.leaseholder
         if holder is None or not self._node.clock.within_bound():
             return
-        state, here = holder.state, holder.state.descriptor
-        start, end = max(span.start, here.start), min(span.end, here.end)
+        state = holder.state
+        here = holder.state.descriptor
+        start = max(span.start, here.start)
+        end = min(span.end, here.end)
         if start >= end or span.at >= (threshold := self._threshold(here, self._node.env.time.wall_us())):
             return
         if next(self._node.engine.iterate(*data_span(start, end)), None) is not None:
@@ -149,7 +151,8 @@ class GarbageCollector:
     def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the GC threshold. Versions that a job reads stay, and those kept for the next incremental backup stay
         up to a limit. While the protected timestamps are unknown, all versions stay that they could protect."""
-        limits, now_us = self._node.limits, min(now_us, self._holds_read_us)
+        limits = self._node.limits
+        now_us = min(now_us, self._holds_read_us)
         usual, least = (
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
         )
@@ -200,8 +203,10 @@ class GarbageCollector:
 
     def _versions(self, leaseholder: Leaseholder, now_us: int) -> GcCommand | None:
         """Make the command that collects versions, if a walk is due."""
-        state, here = leaseholder.state, leaseholder.state.descriptor
-        threshold, period_us = self._threshold(here, now_us), self._node.limits.versions_us // ROUNDS_PER_TTL
+        state = leaseholder.state
+        here = leaseholder.state.descriptor
+        threshold = self._threshold(here, now_us)
+        period_us = self._node.limits.versions_us // ROUNDS_PER_TTL
         generation, known = self._collected.get(here.range_id, (0, Timestamp(0)))
         if generation == here.generation and state.max_applied_ts < known:
             return None
@@ -218,7 +223,8 @@ class GarbageCollector:
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:
         """Make the command that collects outcomes. It spares attempts that hold locks here: they may still commit
         (M6)."""
-        here, ttl_us = leaseholder.state.descriptor, self._node.options.outcome_ttl_us
+        here = leaseholder.state.descriptor
+        ttl_us = self._node.options.outcome_ttl_us
         before = make_timestamp(max(0, now_us - ttl_us))
         known = self._outcomes_collected.get(here.range_id)
         if known is not None and before - known < make_timestamp(ttl_us):

@@ -100,7 +100,8 @@ class SplitQueue:
 
     def _add_replica(self, replica: Replica) -> bool:
         """Add a replica on a live node that has none of this range. Returns whether one was added."""
-        node, state = self._node, replica.state
+        node = self._node
+        state = replica.state
         if state is None or state.measured_bytes > SNAPSHOT_BYTES_MAX // 2:
             return False
         held = state.descriptor.nodes()
@@ -134,7 +135,8 @@ class SplitQueue:
     def _may_split(self, replica: Replica) -> bool:
         """Return whether a range that has grown may be split now. Another node may lead the right half, which restarts
         the transactions that hold locks there, so the split waits for long-running ones to end."""
-        leaseholder, state = replica.leaseholder, replica.state
+        leaseholder = replica.leaseholder
+        state = replica.state
         if leaseholder is None or state is None or state.unmeasured_bytes >= WAITING_BYTES_MAX:
             return True
         return not leaseholder.has_long_transaction()
@@ -166,17 +168,24 @@ class SplitQueue:
             return
         # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
         rest = size if weight > bytes_max else max(bytes_max - weight, max(size, bytes_max) // 8)
-        state.measured_bytes, state.size_bytes, state.unmeasured_bytes = size, size, -rest
+        state.measured_bytes = size
+        state.size_bytes = size
+        state.unmeasured_bytes = -rest
 
     async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, int, bytes | None]:
         """Return a range's size and weight, or enough of them to decide on a split, and the user key nearest to the
         middle. All versions of a row stay together, and the meta index is never split."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
-        here, sketch = state.descriptor, SizeSketch()
+        here = state.descriptor
+        sketch = SizeSketch()
         state.sketch = sketch  # it gets what is written during the scan
         discount = OLD_VERSION_DISCOUNT if self._node.version_in_use >= Since.STREAMED_SNAPSHOTS else 1
-        size, weight, mark_at, pause_at, row = 0, 0, bytes_max // MARKS, STEP_BYTES, b""
+        size = 0
+        weight = 0
+        mark_at = bytes_max // MARKS
+        pause_at = STEP_BYTES
+        row = b""
         for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
             if weight >= mark_at:
                 user_key = decode_data_key(key)[0]

@@ -53,12 +53,14 @@ class FailureDetector:
 
     def next_round(self, others: Collection[NodeId], also: Collection[NodeId], passed_us: int) -> None:
         """Judge the last round's probes, and choose the next ones. The members in `also` are probed out of turn."""
-        began_us, self._now_us = self._now_us, self._now_us + passed_us
+        began_us = self._now_us
+        self._now_us = self._now_us + passed_us
         self._heard_us.update(dict.fromkeys(self._heard, self._now_us))
         silent = [one for one in self.probed if one not in self._heard and one in others]
         self.suspects = {one: self._now_us - self._silent_since_us(one, began_us) for one in silent}
         self._heard.clear()
-        self._checked, self._rumours = self._rumours, {}
+        self._checked = self._rumours
+        self._rumours = {}
         rumoured = [one for one in self._checked if one in others]
         self.probed = list(dict.fromkeys([*silent, *rumoured, *also, *self._next_in_turn(others)]))
 

@@ -93,14 +93,16 @@ def answer(host: HostClockNode, payload: bytes) -> bytes:
 
 
 def _here(host: HostClockNode, members: list[Member]) -> HostClockCheck:
-    known, here = host.identity, host.options.host_id
+    known = host.identity
+    here = host.options.host_id
     trusted = known.host_id == here
     return HostClockCheck(known.cluster_id, host.node, here, known.settled_bound_us, members, trusted)
 
 
 async def check_host(host: HostClockNode, join: list[str]) -> None:
     """Wait until the node may use its clock, then mark the clock as trusted and store the host."""
-    env, here = host.env, host.options.host_id
+    env = host.env
+    here = host.options.host_id
     moved = host.identity.host_id not in (None, here)
     began_us = env.time.monotonic_us()
     problem: TxndbError | None = None

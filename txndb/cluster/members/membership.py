@@ -87,7 +87,8 @@ class Membership:
 
     def add(self, member: Member) -> None:
         """Record a member, or its new incarnation, without telling anybody."""
-        self.members[member.node], self._ordered = member, None
+        self.members[member.node] = member
+        self._ordered = None
 
     def remove(self, node: NodeId) -> None:
         """Forget a member that has left."""

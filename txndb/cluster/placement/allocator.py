@@ -135,7 +135,8 @@ def _choose_swap(
         return ReplicaChange(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
     if not all(one.live for one in voters):
         return None  # a silent node may be back in a moment (G10)
-    before, then = penalty(voters, zone), after((out, new))[0]
+    before = penalty(voters, zone)
+    then = after((out, new))[0]
     if then < before:
         return ReplicaChange(Reason.ZONE, new.node, out.node)
     if balance and then == before and is_uneven(out.replicas, new.replicas):

@@ -96,7 +96,9 @@ class Control:
         await actions[action](NodeId(node))
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
-        sender, views, found = self._node.sender, self._placement.store_pool.views(), []
+        sender = self._node.sender
+        views = self._placement.store_pool.views()
+        found = []
         while start < end:
             told = await sender.describe(start, sender.deadline_us(), measure=False)
             found.append(shape_of(told.descriptor, node_of(told.leaseholder), self._node.policy, views))

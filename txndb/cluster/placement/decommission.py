@@ -141,7 +141,8 @@ class Decommissioner:
         self._node.env.event(f"node {one} is {self._node.policy.stage(one).name.lower()}")
 
     async def _is_over(self, one: NodeId, stage: DecommissionStage) -> bool:
-        node, views = self._node, self._store_pool.views().values()
+        node = self._node
+        views = self._store_pool.views().values()
         if stage is DecommissionStage.STOPPING:
             now_us = node.env.time.monotonic_us()
             return (

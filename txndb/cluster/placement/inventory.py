@@ -53,10 +53,13 @@ def held_of(replica: Replica) -> ReplicaReport:
     """Describe a replica's current state."""
     held = ReplicaReport(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
     if (state := replica.state) is not None:
-        held.descriptor, held.applied, held.closed_ts = state.descriptor, state.applied_index, state.closed_ts
+        held.descriptor = state.descriptor
+        held.applied = state.applied_index
+        held.closed_ts = state.closed_ts
         held.size_bytes = state.size_bytes
     if replica.leaseholder is not None:
-        held.leads, held.load = True, replica.leaseholder.meter.load
+        held.leads = True
+        held.load = replica.leaseholder.meter.load
     return held
 
 

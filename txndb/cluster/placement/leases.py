@@ -21,12 +21,15 @@ SHARE: Final = 20
 
 def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, NodeView]) -> None:
     """Run one round of lease transfers. The coldest ranges go first, which disturbs the fewest clients."""
-    me, policy, now_us = views[node.node], node.policy, node.env.time.monotonic_us()
+    me = views[node.node]
+    policy = node.policy
+    now_us = node.env.time.monotonic_us()
     held = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
     moved = 0
     content: set[object] = set()
     for holder, replica in sorted(held, key=lambda each: (each[0].meter.load, -each[1].range_id)):
-        here, load = holder.state.descriptor, holder.meter.load
+        here = holder.state.descriptor
+        load = holder.meter.load
         settled = now_us - holder.meter.since_us > SETTLED_US
         balance = policy.settings.rebalance and settled and moved <= len(held) // SHARE
         kind = (here.replicas, zone := policy.zone_at(here.start), load, balance)

@@ -35,13 +35,16 @@ class LoadSplitter:
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
-        node, now_us = self._node, self._node.env.time.monotonic_us()
-        boundaries, load_max = node.policy.boundaries(), node.policy.settings.range_split_load
+        node = self._node
+        now_us = self._node.env.time.monotonic_us()
+        boundaries = node.policy.boundaries()
+        load_max = node.policy.settings.range_split_load
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None:
                 continue
-            here, load = holder.state.descriptor, holder.meter.read(now_us)
+            here = holder.state.descriptor
+            load = holder.meter.read(now_us)
             if load and not is_cold(node, load):
                 holder.meter.warm_us = now_us
             after = bisect_right(boundaries, here.start)

@@ -80,11 +80,11 @@ class MergeQueue:
                 self._node.spawn(self._run(replica, holder), f"merge r{replica.range_id}")
 
     def _is_due(self, holder: Leaseholder) -> bool:
-        policy, state, now_us = self._node.policy, holder.state, self._node.env.time.monotonic_us()
-        after_us, (count, tried_us) = (
-            policy.settings.range_merge_after,
-            self._tries.get(state.range_id, (0, 0)),
-        )
+        policy = self._node.policy
+        state = holder.state
+        now_us = self._node.env.time.monotonic_us()
+        after_us = policy.settings.range_merge_after
+        (count, tried_us) = self._tries.get(state.range_id, (0, 0))
         if not after_us or now_us - holder.meter.warm_us < after_us:
             return False
         if count and now_us - tried_us < max(after_us, PAUSE_US_MIN) << min(count - 1, DOUBLINGS_MAX):
@@ -115,7 +115,8 @@ class MergeQueue:
             self.merging.discard(range_id)
 
     async def _merge(self, holder: Leaseholder) -> bool:
-        sender, state = self._node.sender, holder.state
+        sender = self._node.sender
+        state = holder.state
         found = await self._left_of(state.descriptor, sender.cache.start_before(state.descriptor.start))
         left = found.descriptor
         if not await self._fits(
@@ -143,7 +144,9 @@ class MergeQueue:
     async def _fits(self, left: api.Description, right: api.Description) -> bool:
         """Return whether two ranges may merge. Together they must be far from a split, and a backup must protect both
         or neither, because the result retains only the versions that both have retained."""
-        node, one, other = self._node, left.descriptor, right.descriptor
+        node = self._node
+        one = left.descriptor
+        other = right.descriptor
         if (
             not one.precedes(other)
             or len(one.replicas) != len(other.replicas)
@@ -190,7 +193,8 @@ class MergeQueue:
                 return isinstance(answer, api.Ok)
 
     async def _thaw(self, replica: Replica, holder: Leaseholder) -> None:
-        freeze, right = holder.state.freeze, holder.state.descriptor
+        freeze = holder.state.freeze
+        right = holder.state.descriptor
         if freeze is not None and holder.serving and await self._is_refused(freeze.left, right):
             self._node.store.propose(replica, ThawCommand(holder.term, right.generation))
 

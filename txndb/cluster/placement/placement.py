@@ -115,7 +115,8 @@ class Placement:
 
     def _skips_round(self) -> bool:
         """Choosing moves looks at every member, so a large cluster does it less often while nothing changes."""
-        changed, self.store_pool.has_changed = self.store_pool.has_changed, False
+        changed = self.store_pool.has_changed
+        self.store_pool.has_changed = False
         is_calm = not (changed or self.replicate_queue.queue or self.replicate_queue.pinned)
         skips = is_calm and self._rounds_skipped < len(self._node.other_members()) // MEMBERS_A_ROUND
         self._rounds_skipped = self._rounds_skipped + 1 if skips else 0

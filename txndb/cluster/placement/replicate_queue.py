@@ -154,7 +154,8 @@ class ReplicateQueue:
         """Take the next step of each change in progress, and return whether one has ended."""
         count = len(self.changing)
         for range_id, replica in list(self.changing.items()):
-            holder, raft = replica.leaseholder, replica.raft
+            holder = replica.leaseholder
+            raft = replica.raft
             if holder is not None and (not raft.is_settled() or raft.config.outgoing):
                 continue
             if holder is None or not raft.config.learners:

@@ -49,7 +49,8 @@ class StorePool:
 
     def on_report(self, sender: NodeId, report: Report) -> bool:
         """Record a report, and return whether its sender is new, is back, or can take replicas again."""
-        node, before = self._node, self.reports.get(sender)
+        node = self._node
+        before = self.reports.get(sender)
         self.reports[sender] = report
         self.has_changed |= _differs(before, report)
         self.detector.on_heard(sender, report.suspects)
@@ -65,9 +66,12 @@ class StorePool:
 
     def on_time(self) -> list[NodeId]:
         """Return the members that have just fallen silent. Called about once a second."""
-        node, now_us = self._node, self._node.env.time.monotonic_us()
-        passed_us, self._turn_us = min(now_us - self._turn_us, TURN_US_MAX), now_us
-        others, detector = node.other_members(), self.detector
+        node = self._node
+        now_us = self._node.env.time.monotonic_us()
+        passed_us = min(now_us - self._turn_us, TURN_US_MAX)
+        self._turn_us = now_us
+        others = node.other_members()
+        detector = self.detector
         if node.version_in_use < Since.GOSSIP:
             also = list(others)
         else:
@@ -108,14 +112,16 @@ class StorePool:
 
     def report(self, aligning: list[RangeId], *, probe: bool) -> None:
         """Send this node's report to all peers if it has changed, and with `probe` to those probed in this round."""
-        node, suspects = self._node, self.detector.suspects
+        node = self._node
+        suspects = self.detector.suspects
         able = node.store.has_room and node.clock.within_bound() and not self.stopping
         silent = sorted(one for one, us in suspects.items() if us >= node.policy.settings.node_dead_after)
         report = Report(self._keeper.synced_version, able, *self._counted, silent, aligning)
         self.reports[node.node] = report
         receivers = dict.fromkeys(self.detector.probed if probe else (), True)
         if _differs(self._announced, report):
-            self._announced, self.has_changed = report, True
+            self._announced = report
+            self.has_changed = True
             receivers = dict.fromkeys(node.live_peers, False) | receivers
         for peer, is_probe in receivers.items():
             self.greet(peer, is_probe=is_probe)
@@ -172,7 +178,8 @@ class StorePool:
         return views | {gone: NodeView(gone, dead=True, leaving=True) for gone in self._keeper.refused()}
 
     def _view(self, member: Member) -> NodeView:
-        policy, one = self._node.policy, member.node
+        policy = self._node.policy
+        one = member.node
         view = NodeView(
             one, tuple(filter(None, member.locality.split(","))), self.is_live(one), self.is_dead(one)
         )
@@ -180,8 +187,10 @@ class StorePool:
         if (report := self.reports.get(one)) is not None:
             drained = policy.drained.get(one) == member.incarnation
             view.takes = view.live and report.available and not (view.leaving or view.dead or drained)
-            view.receiving, view.replicas = report.receiving, report.replicas
-            view.leases, view.load = report.leases, report.load
+            view.receiving = report.receiving
+            view.replicas = report.replicas
+            view.leases = report.leases
+            view.load = report.load
         return view
 
 

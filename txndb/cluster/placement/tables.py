@@ -93,10 +93,12 @@ class InternalTables:
         _, ranges, leaders = await self._collect()
         replicas = Counter(node_of(member) for one in ranges for member in one.config.members)
         leases = Counter(node_of(one.replica) for one in leaders.values())
-        members, policy = {member.node: member for member in self._node.all_members()}, self._node.policy
+        members = {member.node: member for member in self._node.all_members()}
+        policy = self._node.policy
         rows: Rows = []
         for one, view in sorted(self._store_pool.views().items()):
-            member, stage = members.get(one), policy.stage(one)
+            member = members.get(one)
+            stage = policy.stage(one)
             drained = (
                 member is not None
                 and policy.drained.get(one) == member.incarnation
@@ -119,9 +121,11 @@ class InternalTables:
 
     async def _ranges(self, catalog: Catalog) -> Rows:
         _, ranges, leaders = await self._collect()
-        views, rows = self._store_pool.views(), Rows()
+        views = self._store_pool.views()
+        rows = Rows()
         for one in ranges:
-            leader, shape = leaders.get(one.range_id), shape_of(one, NodeId(0), self._node.policy, views)
+            leader = leaders.get(one.range_id)
+            shape = shape_of(one, NodeId(0), self._node.policy, views)
             what = (one.range_id, key_text(catalog, one.start), key_text(catalog, one.end), one.generation)
             who = (
                 leader and node_of(leader.replica),
@@ -136,10 +140,12 @@ class InternalTables:
     async def _replicas(self, catalog: Catalog) -> Rows:
         collect, ranges, _ = await self._collect()
         held = {(one.range_id, one.replica): one for part in collect for one in part.held}
-        views, rows = self._store_pool.views(), Rows()
+        views = self._store_pool.views()
+        rows = Rows()
         for one in ranges:
             for member in one.config.members:
-                found, (view,) = held.get((one.range_id, member)), views_of([node_of(member)], views)
+                found = held.get((one.range_id, member))
+                (view,) = views_of([node_of(member)], views)
                 state = "empty" if view.live and not (found and found.descriptor) else _liveness(view)
                 closed = physical_us(found.closed_ts) - UNIX_EPOCH_US if found and found.closed_ts else None
                 rows.append(
@@ -170,9 +176,11 @@ class InternalTables:
         ]
 
     async def _zones(self, catalog: Catalog) -> Rows:
-        policy, rows = self._node.policy, Rows()
+        policy = self._node.policy
+        rows = Rows()
         for table_id in (0, *sorted(policy.tables)):
-            table, zone = catalog.by_id(table_id), policy.zone_of(table_id)
+            table = catalog.by_id(table_id)
+            zone = policy.zone_of(table_id)
             if not table_id or isinstance(table, TableDesc):
                 rules = (
                     ZONE_OPTIONS[name].show(getattr(zone, name))

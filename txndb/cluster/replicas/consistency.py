@@ -45,7 +45,8 @@ class ChecksumRequest(msgspec.Struct, frozen=True, array_like=True):
 
 def running_checksums(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
     """Yield the SHA-256 of growing prefixes of the pairs. The last one covers all pairs."""
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     for key, value in pairs:
         digest.update(len(key).to_bytes(4, "big") + key + len(value).to_bytes(4, "big") + value)
         size += len(key) + len(value)
@@ -71,13 +72,15 @@ class ConsistencyChecker:
     def on_time(self, leaders: list[Replica]) -> None:
         """Start the next check when it is due. Checks are spread over the interval."""
         node = self._node
-        every_us, now_us = node.policy.settings.consistency_check_interval, node.env.time.monotonic_us()
+        every_us = node.policy.settings.consistency_check_interval
+        now_us = node.env.time.monotonic_us()
         if not every_us or self.checking or (now_us - self._began_us) * len(leaders) < every_us:
             return
         # Start at a random range: otherwise a node that restarts often would never reach the last one.
         last = self._last or leaders[node.env.rand.randrange(len(leaders))].range_id
         replica = next((one for one in leaders if one.range_id > last), leaders[0])
-        self._began_us, self._last = now_us, replica.range_id
+        self._began_us = now_us
+        self._last = replica.range_id
         holder = replica.leaseholder
         if holder is not None and holder.may_change() and len(replica.raft.config.voters) > 1:
             with suppress(UnavailableError):
@@ -96,7 +99,8 @@ class ConsistencyChecker:
             )
 
     async def _compare(self, range_id: RangeId, index: int, config: Config, own: asyncio.Task[bytes]) -> None:
-        loop, sums = asyncio.get_running_loop(), dict[ReplicaId, bytes]()
+        loop = asyncio.get_running_loop()
+        sums = dict[ReplicaId, bytes]()
         began_s = loop.time()
         try:
             await asyncio.wait([own])
@@ -132,10 +136,8 @@ class ConsistencyChecker:
 
     async def _answer(self, asked: ChecksumRequest) -> bytes:
         """Return this replica's checksum, or b"" if there is none yet. Discard its state if a quorum disagrees."""
-        slot, (index, task) = (
-            self._node.store.slots.get(asked.range_id),
-            self._sums.get(asked.range_id, (0, None)),
-        )
+        slot = self._node.store.slots.get(asked.range_id)
+        (index, task) = self._sums.get(asked.range_id, (0, None))
         if slot is None or slot.replica.replica_id != asked.replica or index != asked.index:
             return b""
         if task is None or not task.done() or task.cancelled() or slot.replica.state is None:

@@ -65,7 +65,8 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
     """Delete partial snapshots and the logs of ranges that were merged away. Returns the uninitialized ranges."""
     uninitialized: set[int] = set()
-    known, batch = dict(log.replicas()), WriteBatch()
+    known = dict(log.replicas())
+    batch = WriteBatch()
     for key, _ in engine.iterate(*keys.range_ids_span()):
         range_id = keys.decode_range_id(key)[0]
         if key != keys.marker_key(range_id) or (marker := read_marker(engine, range_id)) is None:

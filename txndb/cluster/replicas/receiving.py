@@ -51,7 +51,8 @@ class SnapshotReceiver:
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a stream. Raises `DamagedError` if it is corrupted, and `ProtocolError` if it is not a snapshot."""
-        stream, store = Chain(), self._node.store
+        stream = Chain()
+        store = self._node.store
         head, incoming = read_header(stream.open(header))
         arrival = self._resume(head) if head.first_chunk else await self._begin(head, incoming)
         if arrival is None:
@@ -118,7 +119,9 @@ class SnapshotReceiver:
     async def _clear_overlaps(self, arrival: SnapshotTransfer) -> None:
         """Deal with overlapping replicas. One that was merged into this range is destroyed along with the state that
         needed it (G14). Any other is passed to replica GC."""
-        store, slot, coming = self._node.store, arrival.slot, arrival.incoming.descriptor
+        store = self._node.store
+        slot = arrival.slot
+        coming = arrival.incoming.descriptor
         for other in list(store.slots.values()):
             state = other.replica.state
             if other is slot or state is None or not coming.overlaps(state.descriptor):
@@ -134,7 +137,9 @@ class SnapshotReceiver:
 
     async def _take(self, arrival: SnapshotTransfer, chunk: bytes) -> bool:
         """Store the next chunk. Returns False if the snapshot is abandoned."""
-        store, slot, incoming = self._node.store, arrival.slot, arrival.incoming
+        store = self._node.store
+        slot = arrival.slot
+        incoming = arrival.incoming
         incoming.take(chunk)
         arrival.heard_us = self._now_us()
         if not incoming.in_place and self._stays_in_memory(arrival):
@@ -150,7 +155,8 @@ class SnapshotReceiver:
         batch = WriteBatch()
         for key, value in incoming.pairs:
             batch.put(key, value)
-        incoming.pairs, incoming.in_place = [], True
+        incoming.pairs = []
+        incoming.in_place = True
         store.write(batch)
         if not incoming.chunk_count % SYNC_CHUNKS:
             await store.sync()
@@ -159,7 +165,8 @@ class SnapshotReceiver:
     def _stays_in_memory(self, arrival: SnapshotTransfer) -> bool:
         """Return whether the snapshot stays in memory. Earlier releases cannot open a store with a partial snapshot. A
         frozen range is small, and its left neighbour may need its state at any moment."""
-        state, incoming = arrival.slot.replica.state, arrival.incoming
+        state = arrival.slot.replica.state
+        incoming = arrival.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
         return (
             incoming.size_bytes <= GATHERED_BYTES_MAX

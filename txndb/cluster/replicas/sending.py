@@ -55,7 +55,8 @@ class SnapshotSender:
         for key in [key for key in self.waiting if node_of(key[1]) == peer]:
             self._report(self.waiting.pop(key), key[1], 0)
         if self.in_progress is not None and node_of(self.in_progress[1]) == peer:
-            bound, self._bound = self._bound, None
+            bound = self._bound
+            self._bound = None
             if bound is not None and not bound.expired():
                 bound.reschedule(0)
 
@@ -63,7 +64,8 @@ class SnapshotSender:
         try:
             while self.waiting:
                 key = self.in_progress = next(iter(self.waiting))
-                replica, index = self.waiting.pop(key), 0
+                replica = self.waiting.pop(key)
+                index = 0
                 try:
                     if _is_due(replica, key[1]):
                         replica.is_sending_snapshot = True
@@ -73,7 +75,8 @@ class SnapshotSender:
                     replica.pace_bytes_per_s = 0
                     self._report(replica, key[1], index)
         finally:
-            self.in_progress, self._running = None, False
+            self.in_progress = None
+            self._running = False
 
     def _report(self, replica: Replica, to: ReplicaId, index: int) -> None:
         replica.raft.report_snapshot(to, bool(index), index)
@@ -81,8 +84,10 @@ class SnapshotSender:
 
     async def _send(self, replica: Replica, to: ReplicaId) -> int:
         """Send a snapshot and return its index, or 0 if the receiver did not accept it."""
-        env, outgoing = self._node.env, OutgoingSnapshot(self._node.engine, replica, to)
-        proposed, position = replica.proposed_bytes, 0
+        env = self._node.env
+        outgoing = OutgoingSnapshot(self._node.engine, replica, to)
+        proposed = replica.proposed_bytes
+        position = 0
         while True:
             try:
                 async with asyncio.timeout(STALL_S) as self._bound:
@@ -97,7 +102,8 @@ class SnapshotSender:
                 )
             finally:
                 self._bound = None
-            before, position = position, await self._position(replica, outgoing)
+            before = position
+            position = await self._position(replica, outgoing)
             if position <= before or not outgoing.resume_from(position):
                 return 0
             self.resumed_count += 1
@@ -106,7 +112,8 @@ class SnapshotSender:
         """Return how many chunks the receiver has, or 0 if it does not answer or resuming is pointless."""
         if self._node.version_in_use < Since.STREAMED_SNAPSHOTS:
             return 0
-        loop, to = asyncio.get_running_loop(), outgoing.head.message.to
+        loop = asyncio.get_running_loop()
+        to = outgoing.head.message.to
         until_s = loop.time() + RESUME_S
         while outgoing.read_count >= RESUMED_CHUNKS_MIN and loop.time() < until_s and _is_due(replica, to):
             await asyncio.sleep(ASK_EVERY_S)
@@ -119,7 +126,8 @@ class SnapshotSender:
         self, replica: Replica, outgoing: OutgoingSnapshot, proposed: int
     ) -> AsyncIterator[bytes]:
         """Yield the chunks at the permitted rate. `proposed` is `replica.proposed_bytes` when the view was made."""
-        loop, kept = asyncio.get_running_loop(), self._node.options.raft.keep_bytes
+        loop = asyncio.get_running_loop()
+        kept = self._node.options.raft.keep_bytes
         message = outgoing.head.message
         async for chunk in outgoing.chunks():
             if replica.raft.term != message.term or not _is_due(replica, message.to):

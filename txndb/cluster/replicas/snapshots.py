@@ -101,7 +101,8 @@ def _in_chunks(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
         if size >= CHUNK_BYTES:
             count += len(chunk)
             yield _encode(chunk)
-            chunk, size = [], 0
+            chunk = []
+            size = 0
     if chunk:
         yield _encode(chunk)
     yield _encode(count + len(chunk))
@@ -148,7 +149,8 @@ def read_header(header: bytes) -> tuple[SnapshotHeader, IncomingSnapshot]:
     """Decode a header, without its envelope, and start its snapshot. Raises `ProtocolError` if it is malformed."""
     try:
         head = _decode_header(header)
-        descriptor, applied = read_settings(head.settings).descriptor, read_applied(head.applied)
+        descriptor = read_settings(head.settings).descriptor
+        applied = read_applied(head.applied)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ProtocolError(f"not a snapshot stream: {error}") from error
     said = (head.range_id, head.message.index, head.message.index_term, head.message.config)

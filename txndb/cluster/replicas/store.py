@@ -188,7 +188,8 @@ class Slot:
 
     def claims(self) -> list[RangeDescriptor]:
         """Return the descriptors under which the replica has keys in the engine, or is about to."""
-        state, incoming = self.replica.state, self.incoming
+        state = self.replica.state
+        incoming = self.incoming
         held = (state and state.descriptor, incoming and incoming.descriptor, self.installing, self.partial)
         return [one for one in held if isinstance(one, RangeDescriptor)]
 
@@ -513,7 +514,8 @@ class Store:
 
     def _on_split_applied(self, slot: Slot, output: SplitApplied) -> None:
         """Start the right half of a split once the batch that created it is synced (P5)."""
-        right, state = output.right, slot.replica.state
+        right = output.right
+        state = slot.replica.state
         self._unsynced_halves[right.range_id] = right
         if state is not None:
             self._owner.on_descriptor(state.descriptor)
@@ -614,7 +616,10 @@ class Store:
         replica = slot.replica
         del self.slots[replica.range_id]
         self._ending[replica.range_id] = claims
-        slot.gone, slot.incoming, slot.installing, slot.partial = True, None, None, None
+        slot.gone = True
+        slot.incoming = None
+        slot.installing = None
+        slot.partial = None
         self._settle(slot)
         replica.discard_state()
         self._process_outputs(slot)
@@ -659,7 +664,8 @@ class Store:
         self._bulk_timer = None
         if self._closed:
             return
-        now_us, next_us = self.clock.source.monotonic_us(), NEVER_US
+        now_us = self.clock.source.monotonic_us()
+        next_us = NEVER_US
         for slot in self.awake:
             raft = slot.replica.raft
             if raft.bulk_due_us <= now_us:
@@ -673,7 +679,8 @@ class Store:
         self._pump_due = True  # what is marked meanwhile is taken here
         while not self._closed:
             if self._marked:
-                marked, self._marked = self._marked, []
+                marked = self._marked
+                self._marked = []
                 for slot in marked:
                     slot.marked = False
                     self._serve(slot)
@@ -710,7 +717,8 @@ class Store:
             self._finish(slot, ready)
 
     def _send(self, slot: Slot, ready: Ready) -> None:
-        range_id, send = slot.replica.range_id, self._owner.send
+        range_id = slot.replica.range_id
+        send = self._owner.send
         for message in ready.messages:
             send(node_of(message.to), RaftEnvelope(range_id, message))  # type: ignore[arg-type]
         ready.messages = []
@@ -736,8 +744,10 @@ class Store:
             slot.log.set_hard_state(hard.term, hard.vote, hard.commit)
 
     def _start_flush(self, attest: bool = False) -> None:
-        batch, self._to_persist = self._to_persist, []
-        waiters, self._flush_waiters = self._flush_waiters, []
+        batch = self._to_persist
+        self._to_persist = []
+        waiters = self._flush_waiters
+        self._flush_waiters = []
         pending = self.log.begin_flush(attest=attest)
         if pending is None:
             self._on_durable(batch, waiters)
@@ -873,10 +883,12 @@ class Store:
         # A merge may destroy the replica at any await.
         if slot.gone:
             return
-        snapshot, incoming = ready.snapshot, slot.incoming
+        snapshot = ready.snapshot
+        incoming = slot.incoming
         if snapshot is None or incoming is None:
             raise InternalError("Raft accepted a snapshot that is not here")
-        slot.incoming, slot.installing = None, incoming.descriptor
+        slot.incoming = None
+        slot.installing = incoming.descriptor
         await self._announce(slot, snapshot)
         if slot.is_replaced:
             # No request may read the new keys through the old state.
@@ -977,7 +989,9 @@ class Store:
         state = replica.state
         if state is None or slot.installing is not None:
             return None
-        index, log, options = state.applied_index, slot.log, self._raft_options
+        index = state.applied_index
+        log = slot.log
+        options = self._raft_options
         if not self._is_worth_truncating(log, index, recent):
             return None
         if replica.raft.role is Role.LEADER:
@@ -1026,7 +1040,8 @@ class Store:
         if for_entries:
             self._statistics_room = LATE_STATISTICS_BYTES_MAX
         if (for_proposals, for_entries) != (room.for_proposals, room.for_entries):
-            room.for_proposals, room.for_entries = for_proposals, for_entries
+            room.for_proposals = for_proposals
+            room.for_entries = for_entries
             if for_proposals:
                 self.env.event("disk: there is room again")
             elif for_entries:

@@ -82,7 +82,8 @@ class Calls:
         """Send what is queued."""
         self._flush_due = False
         if self._outbox:
-            outbox, self._outbox = self._outbox, {}
+            outbox = self._outbox
+            self._outbox = {}
             for node, items in outbox.items():
                 self._send_frame(node, items)
 

@@ -55,7 +55,8 @@ class MemberCalls:
         self, to: NodeId, subject: str, question: object, answer: type[T], timeout_us: int = TIMEOUT_US
     ) -> T | None:
         """Call a member, which may be this one. Returns None if it does not answer."""
-        node, encode = self._node, msgspec.msgpack.encode
+        node = self._node
+        encode = msgspec.msgpack.encode
         payload = encode(_MemberRequest(node.cluster_id, to, subject, encode(question)))
         if to == node.node:
             return msgspec.msgpack.decode(await self.on_call(payload), type=answer)

@@ -58,7 +58,8 @@ class PacketReader:
             data = bytes(self._buffer)
             self._buffer.clear()
         frames: list[bytes] = []
-        offset, size = 0, len(data)
+        offset = 0
+        size = len(data)
         self._need = PACKET_HEADER.size
         while size - offset >= PACKET_HEADER.size:
             length, checksum = PACKET_HEADER.unpack_from(data, offset)

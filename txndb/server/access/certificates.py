@@ -62,7 +62,8 @@ class MutualTls:
 
     def self_test(self) -> None:
         """Perform a handshake with itself, and raise the `ssl.SSLError` that any other node would get."""
-        caller, listener = Tunnel(self.dialling, NODE_NAME), Tunnel(self.listening)
+        caller = Tunnel(self.dialling, NODE_NAME)
+        listener = Tunnel(self.listening)
         caller.handshake(b"")
         while not listener.handshake(caller.take_output()):
             caller.handshake(listener.take_output())

@@ -102,7 +102,8 @@ def parse_rules(text: str, source: str) -> list[Rule]:
             begun += line[:-1]
             continue
         try:
-            fields, begun = list(_fields(begun + line)), ""
+            fields = list(_fields(begun + line))
+            begun = ""
             if fields and fields[0] not in _NEVER_MATCHED:
                 rules.append(_rule(fields))
         except ValueError as error:

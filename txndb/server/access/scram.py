@@ -42,7 +42,8 @@ class Exchange:
         self.mechanism, _, rest = initial.partition(b"\0")
         if self.mechanism not in self._offered:
             raise ProtocolError("client selected an invalid SASL authentication mechanism")
-        first, bound = _FIRST.fullmatch(rest, 4), self.mechanism == _BOUND
+        first = _FIRST.fullmatch(rest, 4)
+        bound = self.mechanism == _BOUND
         if not first or int.from_bytes(rest[:4]) != len(first[0]) or first[1].startswith(b"p") != bound:
             raise ProtocolError("malformed SCRAM message")
         if (
@@ -70,7 +71,8 @@ class Exchange:
             raise sql_error(
                 SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "SCRAM channel binding check failed"
             )
-        auth_message, stored = self._auth_message + final[1], self._verifier.stored_key
+        auth_message = self._auth_message + final[1]
+        stored = self._verifier.stored_key
         key = bytes(
             a ^ b
             for a, b in zip(b64decode(final[4]), hmac.digest(stored, auth_message, "sha256"), strict=True)

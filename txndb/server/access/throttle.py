@@ -55,7 +55,8 @@ class LoginThrottle:
     async def wait_for_turn(self, host: str, user: str, *, correct: bool) -> None:
         """Wait until the result of a login may be sent. Raise 28000 if too many attempts are waiting."""
         now = asyncio.get_running_loop().time
-        key, deadline_s = (host, user[:64]), now() + WAIT_MAX_S
+        key = (host, user[:64])
+        deadline_s = now() + WAIT_MAX_S
         while (until_s := max(self._roles.free_at_s(key), self._hosts.free_at_s(host))) > now():
             if until_s > deadline_s:
                 raise sql_error(

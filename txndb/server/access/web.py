@@ -53,7 +53,9 @@ class WebLogin:
             return PlainTextResponse("this node is secured: use https://\n", 403)
         certified = tunnel.peer_name()
         scheme, _, secret = request.headers.get("authorization", "").partition(" ")
-        scheme, user, password = scheme.lower(), certified or "", ""
+        scheme = scheme.lower()
+        user = certified or ""
+        password = ""
         if request["path"] in _MONITORING_PATHS and (
             certified == MONITORING or (scheme == "bearer" and self._is_token(secret))
         ):

@@ -99,7 +99,8 @@ class OsDisk:
     def free_bytes(self) -> int:
         now_s = time.monotonic()
         if not 0 <= now_s - self._measured_s < RESERVE_AGE_S_MAX:
-            self._reserve_bytes, self._measured_s = min(self._measure_reserve(), RESERVE_BYTES_MAX), now_s
+            self._reserve_bytes = min(self._measure_reserve(), RESERVE_BYTES_MAX)
+            self._measured_s = now_s
         stat = os.statvfs(self._path)
         return stat.f_bavail * stat.f_frsize - self._reserve_bytes
 

@@ -59,13 +59,16 @@ class ThreadIo:
         self._thread.join()
 
     def _work(self) -> None:
-        jobs, done = self._jobs, self._done
+        jobs = self._jobs
+        done = self._done
         while (job := jobs.get()) is not None:
             future, call = job
             try:
-                result, error = call(), None
+                result = call()
+                error = None
             except BaseException as e:  # noqa: BLE001 - it is raised again where the call was awaited
-                result, error = None, e
+                result = None
+                error = e
             # Append first, then check the length. If another completion is ahead in the queue, a drain is scheduled or
             # running, and it checks the queue again after it has removed that completion.
             done.append((future, result, error))

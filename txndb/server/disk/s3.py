@@ -165,8 +165,11 @@ class S3Location:
 
     async def _request(self, verb: str, name: str, send: Callable[[], Awaitable[T]]) -> T:
         """Send a request until it succeeds, with pauses that double and have jitter."""
-        loop, pause_s, attempts = asyncio.get_running_loop(), FIRST_PAUSE_S, 0
-        began_s, failure = loop.time(), f"could not {verb} {self.address}/{name}"
+        loop = asyncio.get_running_loop()
+        pause_s = FIRST_PAUSE_S
+        attempts = 0
+        began_s = loop.time()
+        failure = f"could not {verb} {self.address}/{name}"
         while True:
             attempts += 1
             try:

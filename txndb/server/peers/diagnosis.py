@@ -16,7 +16,8 @@ async def explain_silence(address: str, error: UnavailableError, *, secured: boo
     """Return an error that names the cause and the next step, in place of `error`."""
     speaks_tls = await _speaks_tls(address)
     if speaks_tls is None:
-        message, hint = error.message, "Check that a node runs there, and that this is its --rpc address."
+        message = error.message
+        hint = "Check that a node runs there, and that this is its --rpc address."
     elif speaks_tls and not secured:
         message = f"the node at {address} requires TLS, and this node has no certificates"
         hint = "Make them with `txndb cert node`, from the cluster's authority, and start with --certs."
@@ -27,14 +28,16 @@ async def explain_silence(address: str, error: UnavailableError, *, secured: boo
         message = f"the server at {address} does not speak TLS, and this node has --certs"
         hint = "Give --certs to all nodes of a cluster or to none, and name a node's --rpc address."
     else:
-        message, hint = error.message, "Something listens there, but --join needs a node's --rpc address."
+        message = error.message
+        hint = "Something listens there, but --join needs a node's --rpc address."
     return UnavailableError(message, detail=error.detail, hint=hint)
 
 
 async def _speaks_tls(address: str) -> bool | None:
     """Try a TLS handshake, and send nothing after it. Return None if no connection can be made."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     host, _, port = address.rpartition(":")
     writer = None
     try:

@@ -248,7 +248,8 @@ class Peer:
             return
         if not connection.writable or not self._queue:
             return
-        queue, self._queue = self._queue, []
+        queue = self._queue
+        self._queue = []
         self.sent_bytes += self._queued_bytes
         if self._queued_bytes <= COALESCE_BYTES_MAX:
             self._queued_bytes = 0
@@ -260,11 +261,13 @@ class Peer:
     def _flush_in_pieces(self, connection: _Outgoing, queue: list[bytes]) -> None:
         """Send a large queue as several packets, and stop when the socket's buffer is full."""
         assert connection.transport is not None
-        begin, size = 0, 0
+        begin = 0
+        size = 0
         for i, frame in enumerate(queue):
             if size and size + len(frame) + 4 > COALESCE_BYTES_MAX:
                 connection.transport.write(encode_packet(queue[begin:i]))
-                begin, size = i, 0
+                begin = i
+                size = 0
                 if not connection.writable or connection.transport.is_closing():
                     break
             size += len(frame) + 4
@@ -401,7 +404,8 @@ class Incoming(asyncio.Protocol):
                 )
             self.transport.close()
             return []
-        self.node, self.incarnation = NodeId(hello.node), hello.incarnation
+        self.node = NodeId(hello.node)
+        self.incarnation = hello.incarnation
         self._reader.bytes_max = PACKET_BYTES_MAX
         self._receiver = local.receiver
         self._registry.accept(self)

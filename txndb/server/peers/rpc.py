@@ -253,7 +253,8 @@ class RpcClient:
     async def close(self) -> None:
         """Close all channels."""
         channels = [*self._channels.values(), *self._replaced]
-        self._channels, self._replaced = {}, {}
+        self._channels = {}
+        self._replaced = {}
         for channel in channels:
             await channel.grpc.close()
 

@@ -99,7 +99,8 @@ class _Splice(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._open_ends.discard(self)
         self.closed.set()
-        other, self.other = self.other, None
+        other = self.other
+        self.other = None
         if other is not None and other.transport is not None:
             other.other = None
             other.transport.close()
@@ -259,7 +260,8 @@ class ServerTransport:
 
     async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Stream a snapshot to a member."""
-        address, local = self._addresses.get(to), self._local
+        address = self._addresses.get(to)
+        local = self._local
         if address is None or local is None:
             raise UnavailableError(f"the address of node {to} is not known")
         head = SnapshotHead(local.cluster_id, local.node, to, header)
@@ -323,8 +325,10 @@ class ServerTransport:
             self._callers.remove(silent)
             if silent.transport is not None:
                 silent.transport.abort()
-        outer, inner = _Splice(self._open_ends), _Splice(self._open_ends, self._inner_tls)
-        outer.other, inner.other = inner, outer
+        outer = _Splice(self._open_ends)
+        inner = _Splice(self._open_ends, self._inner_tls)
+        outer.other = inner
+        inner.other = outer
         self._callers.append(outer)
         transport.pause_reading()
         transport.set_protocol(outer)

@@ -69,7 +69,8 @@ def transcode_responses(data: bytes, encoding: Encoding) -> bytes:
     at = 0
     while at < len(data):
         stop = at + 1 + int.from_bytes(data[at + 1 : at + HEADER_BYTES], "big")
-        kind, body = data[at : at + 1], data[at + HEADER_BYTES : stop]
+        kind = data[at : at + 1]
+        body = data[at + HEADER_BYTES : stop]
         if kind in (b"E", b"N", b"S") and not body.isascii():
             out.append(message(kind, body.decode().encode(encoding.codec, errors="replace")))
         elif kind == b"T":

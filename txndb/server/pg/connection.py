@@ -144,7 +144,8 @@ class PgConnection:
 
     def _take_short_path(self) -> bool:
         """Submit the next statement to a batch, and return whether that was possible."""
-        session, queue = self._session, self.stream.queue
+        session = self._session
+        queue = self.stream.queue
         assert session is not None and self._short_path is not None
         if self._skipping or self._portals or self._close_requested or session.in_transaction:
             return False
@@ -337,7 +338,8 @@ class PgConnection:
 
     async def _run_message_loop(self) -> None:
         handlers = _HANDLERS
-        stream, out = self.stream, self._out
+        stream = self.stream
+        out = self._out
         queue = stream.queue
         session = self._session
         assert session is not None
@@ -575,7 +577,8 @@ class PgConnection:
         """Send the notifications that are waiting for this session."""
         assert self._session is not None
         inbox = self._session.inbox
-        waiting, inbox.waiting = inbox.waiting, []
+        waiting = inbox.waiting
+        inbox.waiting = []
         for process_id, channel, payload in waiting:
             self._out.append(backend.notification_response(process_id, channel, payload))
         if inbox.lost:

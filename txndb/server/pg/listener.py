@@ -123,7 +123,8 @@ class PgServer:
         """Cancel a connection's statement if the secret matches, and return whether the connection is here."""
         connection = self._connections.get(process_id)
         if connection is not None:
-            given, expected = secret.to_bytes(4, "big"), connection.secret.to_bytes(4, "big")
+            given = secret.to_bytes(4, "big")
+            expected = connection.secret.to_bytes(4, "big")
             if hmac.compare_digest(given, expected):
                 connection.cancel_statement()
         return connection is not None

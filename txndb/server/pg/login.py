@@ -88,7 +88,8 @@ class Handshake:
     def _encrypt(self, check_peer: Callable[[Tunnel], str] = lambda _: "") -> TlsLayer:
         assert self._certificates is not None
         certificates = self._certificates()
-        self._tunnel, self._end_point = Tunnel(certificates.sql), certificates.end_point
+        self._tunnel = Tunnel(certificates.sql)
+        self._end_point = certificates.end_point
         layer = TlsLayer(
             self._transport,
             self._tunnel,

@@ -88,7 +88,8 @@ class CodecCache:
     ) -> Shape:
         """Return the shape of these columns in these formats. `sql` is the cache key."""
         parameters = session.parameters
-        time_zone, client_encoding = parameters["TimeZone"], parameters["client_encoding"]
+        time_zone = parameters["TimeZone"]
+        client_encoding = parameters["client_encoding"]
         entry = self._entries.get(sql)
         if entry is None or (entry.columns is not columns and entry.columns != columns):
             if len(self._entries) >= CACHE_ENTRIES_MAX:
@@ -134,7 +135,8 @@ class CodecCache:
         if not count:
             return ()
         parameters = session.parameters
-        time_zone, client_encoding = parameters["TimeZone"], parameters["client_encoding"]
+        time_zone = parameters["TimeZone"]
+        client_encoding = parameters["client_encoding"]
         key = (tuple(oids), formats, time_zone, client_encoding, getattr(session.env, "styles", None))
         decoders = self._decoders.get(key)
         if decoders is None:

@@ -51,12 +51,15 @@ class ShortPath:
 
     def submit(self) -> bool:
         """Submit the next statement to a batch, or return False if the task has to handle the next message."""
-        first, session = self._stream.queue[0], self._session
+        first = self._stream.queue[0]
+        session = self._session
         if type(first) is frontend.Bind:
             params = self._read_bind(first) if session.can_batch(first.statement) else None
             started = params is not None and session.submit(params, self._on_done)
         elif type(first) is frontend.Query:
-            self._sql, self._message_count, self._max_rows = first.sql, 1, 0
+            self._sql = first.sql
+            self._message_count = 1
+            self._max_rows = 0
             started = session.can_batch_query(first.sql) and session.submit((), self._on_done)
         else:
             return False
@@ -66,12 +69,14 @@ class ShortPath:
     def start_in_block(self) -> Awaitable[WireResult] | None:
         """Take the next statement's messages if it begins, continues or commits a transaction block, and return its
         execution. Return None if the task has to handle the next message."""
-        queue, session = self._stream.queue, self._session
+        queue = self._stream.queue
+        session = self._session
         first = queue[0]
         if type(first) is frontend.Query:
             running = session.query_in_block(first.sql)
             if running is not None:
-                self._sql, self._message_count = queue.popleft().sql, 1
+                self._sql = queue.popleft().sql
+                self._message_count = 1
             return running
         if type(first) is not frontend.Bind or not session.can_run_in_block(first.statement):
             return None
@@ -90,7 +95,8 @@ class ShortPath:
         count = 4 if len(queue) > 3 and queue[1] == _DESCRIBE_PORTAL else 3
         if len(queue) < count or bind.portal or type(queue[count - 1]) is not frontend.Sync:
             return None
-        execute, statement = queue[count - 2], self._statements.get(bind.statement)
+        execute = queue[count - 2]
+        statement = self._statements.get(bind.statement)
         if (
             type(execute) is not frontend.Execute
             or execute.portal
@@ -98,7 +104,8 @@ class ShortPath:
             or statement.reads_names
         ):
             return None
-        self._message_count, self._max_rows = count, execute.max_rows
+        self._message_count = count
+        self._max_rows = execute.max_rows
         try:
             self._shape = statement.shape(bind.result_formats, self._session)
             return statement.parameters(bind, self._session)
@@ -142,7 +149,8 @@ class ShortPath:
         self._stream.release(count)
 
     def _encode(self, result: WireResult) -> bytes:
-        shape, rows = self.describe(result), result.rows
+        shape = self.describe(result)
+        rows = result.rows
         if shape is None:
             return backend.command_complete(result.tag)
         if 0 < self._max_rows < len(rows):

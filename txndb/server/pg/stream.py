@@ -111,7 +111,8 @@ class PgStream(asyncio.Protocol):
         if self.gone:
             return
         if self.on_handshake is not None:
-            on_handshake, self.on_handshake = self.on_handshake, None
+            on_handshake = self.on_handshake
+            self.on_handshake = None
             if data.startswith(HANDSHAKE):
                 on_handshake(data)
                 return

@@ -18,7 +18,8 @@ _advance = WriteBatch._advance
 
 async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
     """B1: queries that arrive within a tenth of a second after a batch read at its timestamp."""
-    block, now_s = self._block, asyncio.get_running_loop().time()
+    block = self._block
+    now_s = asyncio.get_running_loop().time()
     since_s, snapshot = vars(block.services).get("last_batch", (0.0, None))
     if snapshot is not None and now_s - since_s < 0.1:
         block.view = block.snapshot = snapshot

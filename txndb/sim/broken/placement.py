@@ -48,8 +48,10 @@ class _Resumed:
         self.get = engine.get
 
     def iterate(self, start: bytes, end: bytes) -> Pairs:
-        sent, now = _sent.setdefault(self._engine, {}), list(self._engine.iterate(start, end))
-        before, sent[start, end] = sent.get((start, end), now), now
+        sent = _sent.setdefault(self._engine, {})
+        now = list(self._engine.iterate(start, end))
+        before = sent.get((start, end), now)
+        sent[start, end] = now
         rest = now[len(now) // 2 :]
         return [pair for pair in before if not rest or pair[0] < rest[0][0]] + rest
 
@@ -74,7 +76,8 @@ async def _stay_frozen(self: MergeQueue, replica: Any, holder: Any) -> None:
     """G14: a frozen range does not ask what became of its merge."""
 
 
-_on_report, _next_round = StorePool.on_report, FailureDetector.next_round
+_on_report = StorePool.on_report
+_next_round = FailureDetector.next_round
 
 
 def _never_answer(self: StorePool, sender: NodeId, report: Report) -> bool:

@@ -68,9 +68,11 @@ def _still_wounded(
     self: Leaseholder, command: Any, entry: LockEntry, bound: Timestamp, request: Any, handle: Any
 ) -> None:
     """C3: proposing a command for a lock entry does not mark it as prepared."""
-    state, before = entry.state, entry.bound
+    state = entry.state
+    before = entry.bound
     _propose_entry(self, command, entry, bound, request, handle)
-    entry.state, entry.bound = state, before
+    entry.state = state
+    entry.bound = before
 
 
 def _open_ignoring_token(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | None:
@@ -93,7 +95,8 @@ def _apply_anything(self: RangeState, batch: Any, entry: Any, command: Any) -> A
 
 def _right_half_knows_nothing(self: RangeState, batch: Any, right: Any, mine: Any) -> None:
     """T4: the right half of a split begins without `max_applied_ts`."""
-    known, self.max_applied_ts = self.max_applied_ts, Timestamp(0)
+    known = self.max_applied_ts
+    self.max_applied_ts = Timestamp(0)
     _put_right_half(self, batch, right, mine)
     self.max_applied_ts = known
 

@@ -21,7 +21,8 @@ def of_prepared(store: Store) -> bytes:
     """Return a key that separates all writes of a prepared transaction from another of its locks, or an empty key."""
     for _, entry in _entries(store):
         if entry.state is EntryState.PREPARED and entry.writes:
-            first, last = min(entry.writes), max(entry.writes)
+            first = min(entry.writes)
+            last = max(entry.writes)
             if any(start < first for start in (*entry.points, *(start for start, _, _ in entry.spans))):
                 return first
             cut = min((key for key in entry.points if key > last), default=b"")

@@ -295,7 +295,8 @@ class SimDisk:
     def wipe(self) -> None:
         """Erase everything, as if the disk were new."""
         self.kill()
-        self._entries, self._durable = {}, {}
+        self._entries = {}
+        self._durable = {}
         self._unsynced.clear()
         self.misdirected = None
 

@@ -310,7 +310,8 @@ class SimHost:
         self.binary_version = BINARY_VERSION
         self.disk.wipe()
         self.store.wipe()
-        self.damage, self.suspect = "", False
+        self.damage = ""
+        self.suspect = False
         self.clock.jump(0)  # a new machine's clock is set before it joins
         self.clock.lose_bound(0)
         self.name_all_seeds()
@@ -361,7 +362,8 @@ class SimHost:
 
     async def stop(self) -> None:
         """Stop gracefully, as on SIGTERM: transfer leases, disconnect clients, close, and end the process."""
-        incarnation, core = self.incarnation, self.core
+        incarnation = self.incarnation
+        core = self.core
         if incarnation is None or core is None or not self.ready:
             return
         self.note("stops")
@@ -369,8 +371,10 @@ class SimHost:
             await _forwarded(incarnation, core.drain)
             if incarnation is not self.incarnation or not incarnation.alive:
                 return  # the nemesis was faster
-            self.ready, self.stopping = False, True
-            watchers, self._on_stop = self._on_stop, {}
+            self.ready = False
+            self.stopping = True
+            watchers = self._on_stop
+            self._on_stop = {}
             for hang_up in watchers.values():
                 hang_up()
             await _forwarded(incarnation, core.close)

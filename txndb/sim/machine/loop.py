@@ -41,7 +41,9 @@ T = TypeVar("T")
 
 CALLBACKS_AT_ONCE_MAX: Final = 2_000_000
 _TIMERS_PRUNE_MIN: Final = 200
-_RUNNING, _PAUSED, _DEAD = 0, 1, 2
+_RUNNING = 0
+_PAUSED = 1
+_DEAD = 2
 
 
 class LivelockError(AssertionError):
@@ -103,7 +105,8 @@ class Incarnation:
         self.loop.graveyard.extend(self.tasks)  # first: a deferred callback may hold a task's only reference
         self.deferred.clear()
         self.loop.graveyard_of.append(self)
-        watchers, self.on_death = self.on_death, {}
+        watchers = self.on_death
+        self.on_death = {}
         for callback in watchers.values():
             callback()
 
@@ -307,10 +310,13 @@ class VirtualLoop(base_events.BaseEventLoop):
 
     def _run(self, until_us: int | None) -> bool:
         """Run the main loop. It is one function for speed, as a run goes through it tens of thousands of times."""
-        queue, timers = self._queue, self._timers
-        pop, append = queue.popleft, queue.append
+        queue = self._queue
+        timers = self._timers
+        pop = queue.popleft
+        append = queue.append
         get_incarnation = INCARNATION
-        after_event, on_instant = self.after_event, self.on_instant
+        after_event = self.after_event
+        on_instant = self.on_instant
         handle: Any = None
         callback: Any = None
         while True:

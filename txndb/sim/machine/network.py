@@ -198,7 +198,8 @@ class Network:
 
     def detect_us(self) -> int:
         """Draw how long a silent death of a connection goes unnoticed."""
-        low, high = self.options.detect_min_us, self.options.detect_max_us
+        low = self.options.detect_min_us
+        high = self.options.detect_max_us
         return low + self.rng.randrange(high - low + 1)
 
     def later(self, delay_us: int, callback: Any, *args: Any) -> None:
@@ -342,10 +343,12 @@ class SimTransport:
 
     def reachable_us(self, node: NodeId) -> int:
         """Return how long a node has been reachable. A paused process is reachable; one with delayed frames is not."""
-        connection, network = self.peers.get(node), self.network
+        connection = self.peers.get(node)
+        network = self.network
         if connection is None or connection.broken or any(connection.lost):
             return 0
-        here, there = self.machine, connection.other(self).machine
+        here = self.machine
+        there = connection.other(self).machine
         for link in ((here, there), (there, here)):
             if network.is_blocked(*link) or network.is_clogged(*link):
                 return 0
@@ -604,7 +607,8 @@ class SnapshotStream:
         return chunk
 
     def _notify(self) -> None:
-        changed, self._changed = self._changed, self._loop.create_future()
+        changed = self._changed
+        self._changed = self._loop.create_future()
         changed.set_result(None)
 
 

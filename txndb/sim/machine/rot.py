@@ -38,7 +38,8 @@ class Attested(msgspec.Struct, frozen=True):
 def attested(disk: SimDisk) -> Attested | None:
     """Return the attested part of the log on a disk, or None if there is none yet."""
     segments = {n: name for name in disk.list() if (n := segment_number(name)) is not None}
-    floor, end = 1, Position(0, 0)
+    floor = 1
+    end = Position(0, 0)
     ends: dict[int, int] = {}
     for number, name in sorted(segments.items()):
         data = disk.contents(name)

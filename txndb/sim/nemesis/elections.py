@@ -183,7 +183,8 @@ async def _next_leader(scene: Scene, range_id: int, after_term: int) -> tuple[Si
 
 async def _next_commit(scene: Scene, host: SimHost, range_id: int) -> None:
     """Wait until a machine's commit index for a range advances, or until a timeout."""
-    core, began = host.core, _commit(host, range_id)
+    core = host.core
+    began = _commit(host, range_id)
     for _ in range(_COMMIT_LOOKS_MAX):
         if host.core is not core or _commit(host, range_id) > began:
             return

@@ -64,7 +64,8 @@ async def halves(scene: Scene) -> None:
     """Partition the machines into two groups."""
     machines = _machines(scene)
     cut = scene.rng.randrange(1, len(machines))
-    left, right = machines[:cut], machines[cut:]
+    left = machines[:cut]
+    right = machines[cut:]
     await _block(scene, f"{sorted(left)}|{sorted(right)}", between(left, right))
 
 
@@ -103,7 +104,8 @@ async def bridge(scene: Scene) -> None:
     """Partition the machines into two halves, with one machine that reaches both."""
     machines = _machines(scene)
     half = len(machines) // 2
-    left, right = machines[:half], machines[half + 1 :]
+    left = machines[:half]
+    right = machines[half + 1 :]
     await _block(scene, f"{sorted(left)}|{sorted(right)} around n{machines[half]}", between(left, right))
 
 
@@ -139,7 +141,8 @@ def _clog(scene: Scene, links: list[Link]) -> None:
 
 async def corrupt(scene: Scene) -> None:
     """Bad wires: some frames, calls, answers and chunks of snapshots arrive damaged, on every link."""
-    network, usual = scene.network, scene.options.network.corrupt
+    network = scene.network
+    usual = scene.options.network.corrupt
     scene.note("wires damage what they carry")
     network.options = msgspec.structs.replace(network.options, corrupt=max(usual, _DAMAGED))
     try:

@@ -61,9 +61,11 @@ async def _attempt(act: Callable[[Node, Random], Awaitable[None]], node: Node, r
 
 async def move(node: Node, rng: Random) -> None:
     """Move a range to other nodes."""
-    leaders, members = list(node.store.leaders()), [member.node for member in node.all_members()]
+    leaders = list(node.store.leaders())
+    members = [member.node for member in node.all_members()]
     if leaders:
-        replica, pinned = rng.choice(leaders), node.placement.replicate_queue.pinned
+        replica = rng.choice(leaders)
+        pinned = node.placement.replicate_queue.pinned
         pinned[replica.range_id] = tuple(
             rng.sample(members, min(len(members), len(replica.raft.config.voters)))
         )
@@ -87,7 +89,8 @@ async def merge(node: Node, rng: Random) -> None:
 
 async def decommission(node: Node, rng: Random) -> None:
     """Decommission or drain a member, and sometimes recommission it."""
-    decommissioner, member = node.placement.decommissioner, rng.choice(node.all_members()).node
+    decommissioner = node.placement.decommissioner
+    member = rng.choice(node.all_members()).node
     leaves = rng.random() < 0.7
     await (decommissioner.decommission if leaves else decommissioner.drain)(member)
     if not leaves or rng.random() < 0.3:

@@ -76,12 +76,15 @@ class Feed:
     async def copy(self, rng: Random) -> None:
         """Load one batch."""
         self._batches += 1
-        batch, host = self._batches, rng.choice(self._hosts)
+        batch = self._batches
+        host = rng.choice(self._hosts)
         end = rng.choice(("alone", "COMMIT", "COMMIT", "ROLLBACK"))
         lines = [f"{part}\t{batch}\n" for part in range(ROWS)] + ["no number\n"] * (rng.random() < 0.15)
         if not host.ready:
             return
-        connection, boots, node = SimConnection(host, _TIMEOUT_US), host.boots, _node_id(host)
+        connection = SimConnection(host, _TIMEOUT_US)
+        boots = host.boots
+        node = _node_id(host)
         try:
             await connection.open()
             if end != "alone":
@@ -106,7 +109,8 @@ class Feed:
 
     async def stale_read(self, rng: Random) -> None:
         """Read all batches with bounded staleness."""
-        host, moment = rng.choice(self._hosts), rng.choice(list(_BOUNDS_US))
+        host = rng.choice(self._hosts)
+        moment = rng.choice(list(_BOUNDS_US))
         if not host.ready:
             return
         # The reader's clock may be behind, and the writer's ahead.

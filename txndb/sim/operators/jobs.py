@@ -70,7 +70,8 @@ class JobActor:
         """The number of updates of `live` that are known to have committed."""
 
     async def set_up(self) -> None:
-        rng, full = Random(0), f"BACKUP DATABASE {_DATABASE} INTO 'chain'"
+        rng = Random(0)
+        full = f"BACKUP DATABASE {_DATABASE} INTO 'chain'"
         await self._run(rng, f"CREATE DATABASE {_DATABASE}", "defaultdb")
         for sql in (
             "CREATE TABLE live (k int PRIMARY KEY, v int, filler text)",
@@ -94,7 +95,8 @@ class JobActor:
     async def act(self, rng: Random) -> None:
         if len(self._jobs) == _JOBS_MAX:
             return
-        kind, name = rng.choice(("backup", "restore") * 2 + ("index",)), f"job_{len(self._jobs) + 10}"
+        kind = rng.choice(("backup", "restore") * 2 + ("index",))
+        name = f"job_{len(self._jobs) + 10}"
         options = (
             [f"new_db_name = '{name}'"] if kind == "restore" else rng.choice((["no_hold"], [_KEY], [_KEY]))
         )
@@ -145,7 +147,8 @@ class JobActor:
     async def _disturb(
         self, rng: Random, job: _Job, host: SimHost, job_id: int, statement: asyncio.Task[bool]
     ) -> None:
-        fault, process = rng.choice(_FAULTS), host.incarnation
+        fault = rng.choice(_FAULTS)
+        process = host.incarnation
         if process is None or not host.ready:
             return
         host.note(f"runs job {job_id}, fault: {fault}")
@@ -183,10 +186,14 @@ class JobActor:
         for job in self._jobs:
             query = f"SELECT job_id FROM txndb_internal.jobs WHERE strpos(description, '{job.name}') > 0"
             found = await self._ask(query)
-            status, code, runs = "absent", None, 0
+            status = "absent"
+            code = None
+            runs = 0
             if found:
                 (row,) = await self._ask(f"SHOW JOB WHEN COMPLETE {found[0][0]}")
-                status, code, runs = row[4], row[11], row[13]
+                status = row[4]
+                code = row[11]
+                runs = row[13]
             self._trace.counts[f"job_{job.kind}_{status}"] += 1
             self._trace.counts[f"job_{job.kind}_adopted"] += runs > 1
             is_excused = code in _EXCUSED or (status == "canceled" and job.may_be_canceled)
@@ -197,7 +204,8 @@ class JobActor:
                 self._problem(f"jobs: {job.kind} {job.name} is {status}, but {wrong}"[:1000])
 
     async def _compare(self, job: _Job, *, succeeded: bool) -> str:
-        name, rows = job.name, "SELECT k, v FROM live ORDER BY k"
+        name = job.name
+        rows = "SELECT k, v FROM live ORDER BY k"
         if job.kind == "index":
             valid = await self._ask(
                 f"SELECT 1 FROM pg_index WHERE indexrelid = to_regclass('{name}') AND indisvalid"

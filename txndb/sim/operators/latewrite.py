@@ -50,7 +50,8 @@ class LateWrite:
         number = self._acts
         absent, other = rng.sample(ready, 2)
         insert = _INSERT_TWO if rng.random() < 0.7 else _INSERT_ONE
-        late, early = SimConnection(absent, _TIMEOUT_US), SimConnection(other, _TIMEOUT_US)
+        late = SimConnection(absent, _TIMEOUT_US)
+        early = SimConnection(other, _TIMEOUT_US)
         try:
             await late.open()
             await early.open()

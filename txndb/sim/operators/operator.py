@@ -169,7 +169,8 @@ class Operator:
             host.incarnation.spawn(host.core.split_at_work(kind))
 
     async def _transfer(self, rng: Random) -> None:
-        host, draw = rng.choice(self._hosts), rng.randrange(1 << 32)
+        host = rng.choice(self._hosts)
+        draw = rng.randrange(1 << 32)
         if host.ready and host.incarnation is not None and host.core is not None:
             host.incarnation.call_soon(host.core.transfer_lease, draw)
 

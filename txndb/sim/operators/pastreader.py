@@ -43,7 +43,8 @@ class PastReader:
         assert isinstance(loop, VirtualLoop)
         age_us = rng.randrange(1, _AGE_MAX_US)
         at_us = EPOCH_US + loop.now_us - age_us
-        table, first = "", None
+        table = ""
+        first = None
         for turn in range(_REPEATS):
             self._acts += 1
             client = self._client(self._number + self._acts)

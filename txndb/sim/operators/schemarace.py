@@ -41,7 +41,9 @@ LEASES: Final = 2.0
 @contextmanager
 def away(host: SimHost, hosts: list[SimHost], trace: Trace, *, cut_off: bool) -> Iterator[None]:
     """A gateway is paused, or cut off from the other nodes."""
-    loop, network, incarnation = host.shared.loop, host.shared.network, host.incarnation
+    loop = host.shared.loop
+    network = host.shared.network
+    incarnation = host.incarnation
     links = [link for o in hosts if o is not host for link in both(host.machine, o.machine)]
     trace.note(loop.now_us, f"n{host.machine} is {'cut off' if cut_off else 'paused'} amid DDL")
     if cut_off:
@@ -80,7 +82,8 @@ class SchemaRace:
         away_s = LEASES * absent.shared.catalog_lease_us / 1e6
         if rng.random() < 0.2:
             away_s *= rng.random()
-        late, early = SimConnection(absent, _TIMEOUT_US), SimConnection(other, _TIMEOUT_US)
+        late = SimConnection(absent, _TIMEOUT_US)
+        early = SimConnection(other, _TIMEOUT_US)
         try:
             await late.open()
             await early.open()

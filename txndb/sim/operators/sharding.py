@@ -29,7 +29,10 @@ class Sharder:
     def __init__(
         self, client: Callable[[int], Client], number: int, trace: Trace, problem: Callable[[str], None]
     ) -> None:
-        self._client, self._number, self._trace, self._problem = client, number, trace, problem
+        self._client = client
+        self._number = number
+        self._trace = trace
+        self._problem = problem
         self._reshards = 0
 
     async def set_up(self, client: Client, rng: Random) -> None:

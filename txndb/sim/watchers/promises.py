@@ -211,7 +211,8 @@ class WatchedReplica(Replica):
         if not self.touched:
             return
         self._raft.validate()
-        state, (sound, applied_index) = self.state, self._sound
+        state = self.state
+        (sound, applied_index) = self._sound
         if state is not None and (state is not sound or state.applied_index != applied_index):
             state.validate()
             self._sound = (state, state.applied_index)
@@ -303,7 +304,8 @@ class WatchedReplica(Replica):
         self._promises.on_placement(self._name, self.range_id, judge_change(self.raft, before))
 
     def _on_split(self, leaseholder: Leaseholder | None, effect: Effect) -> None:
-        right, state = effect.right, self.state
+        right = effect.right
+        state = self.state
         assert right is not None and state is not None
         born = RangeState.load(state.engine, right.range_id)
         applied = born.max_applied_ts if born is not None else Timestamp(0)

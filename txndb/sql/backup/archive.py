@@ -255,7 +255,8 @@ class Archive:
 
     async def file_pages(self, backup: Manifest, number: int) -> list[tuple[Index, bytes]]:
         """Read one data file."""
-        file, key = backup.files[number], await self.key_for(backup.name, backup.encryption)
+        file = backup.files[number]
+        key = await self.key_for(backup.name, backup.encryption)
         name = backup.file_name(number, file.run)
         pages = await self.location.run_blocking(
             partial(_unpack, name, await self.read(name), file.sha256, key)
@@ -302,10 +303,13 @@ class BackupWriter:
         return await self._archive.location.run_blocking(partial(key.encrypt, name, data, nonce))
 
     async def end_file(self) -> None:
-        pages, self._pages, self.pending_bytes = self._pages, [], 0
+        pages = self._pages
+        self._pages = []
+        self.pending_bytes = 0
         if not pages:
             return
-        location, files = self._archive.location, self._backup.files
+        location = self._archive.location
+        files = self._backup.files
         name = self._backup.file_name(len(files), self._run)
         data = await location.run_blocking(lambda: zlib.compress(msgspec.msgpack.encode(pages), 1))
         data = await self._encrypted(name, data)
@@ -316,10 +320,12 @@ class BackupWriter:
 
     async def write_manifest(self) -> None:
         """Write the manifest, which makes the backup exist."""
-        backup, location = self._backup, self._archive.location
+        backup = self._backup
+        location = self._archive.location
         if backup.encryption or any(file.run > 1 for file in backup.files):
             backup.format = FORMAT
-        name, text = backup.name + MANIFEST, msgspec.json.encode(backup)
+        name = backup.name + MANIFEST
+        text = msgspec.json.encode(backup)
         if backup.encryption:
             text = msgspec.json.encode(Envelope(FORMAT, backup.encryption, await self._encrypted(name, text)))
         await location.write(name, _checksum(text).encode() + b"\n" + text)

@@ -98,7 +98,8 @@ class BackupCopy:
 
     async def run(self, known: Collection[Index], ranges: Ranges, saved: list[BackupCheckpoint]) -> None:
         """Copy all that follows the saved checkpoints. The base has the `known` indexes."""
-        backup, progress = self._backup, self._archive.progress
+        backup = self._backup
+        progress = self._archive.progress
         position = await self._resume(saved) if saved else Position()
         indexes = await self._copy_catalog(is_copied_before=bool(saved))
         if not saved:
@@ -124,7 +125,8 @@ class BackupCopy:
     async def _resume(self, saved: list[BackupCheckpoint]) -> Position:
         backup = self._backup
         backup.files = [file for checkpoint in saved for file in checkpoint.files]
-        self._checkpoint_number, self._first_file = len(saved), len(backup.files)
+        self._checkpoint_number = len(saved)
+        self._first_file = len(backup.files)
         self._archive.progress.bytes_done = sum(file.size for file in backup.files)
         present = {f"{backup.name}/{name}" for name in await self._archive.location.names(backup.name)}
         for name in backup.file_names:
@@ -152,7 +154,8 @@ class BackupCopy:
         files = self._backup.files[self._first_file :]
         await self._save(BackupCheckpoint(files, position), self._checkpoint_number)
         if len(files) >= CHECKPOINT_FILES:
-            self._checkpoint_number, self._first_file = self._checkpoint_number + 1, len(self._backup.files)
+            self._checkpoint_number = self._checkpoint_number + 1
+            self._first_file = len(self._backup.files)
 
     async def _copy_catalog(self, *, is_copied_before: bool) -> list[Index]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""

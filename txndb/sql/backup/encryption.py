@@ -90,7 +90,9 @@ class Keyring:
 
     @classmethod
     def from_options(cls, options: Mapping[str, str | None]) -> Keyring:
-        made, passphrase, key = cls(), options.get(PASSPHRASE_OPTION), options.get(KEY_OPTION)
+        made = cls()
+        passphrase = options.get(PASSPHRASE_OPTION)
+        key = options.get(KEY_OPTION)
         if key and not re.fullmatch(r"[0-9a-fA-F]{64}", key):
             hint = "`openssl rand -hex 32` makes one."
             raise sql_error(

@@ -30,7 +30,8 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Whether the span may contain protected versions."""
-        first, last = decode_table_prefix(start), decode_table_prefix(end)
+        first = decode_table_prefix(start)
+        last = decode_table_prefix(end)
         return first is None or last is None or first[0] != last[0] or first[0] not in self.spared
 
 

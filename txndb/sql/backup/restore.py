@@ -100,7 +100,8 @@ class Restore:
         """Create the selected objects, whose rows have been copied."""
         before = c.catalog
         c.apply(selection.changed)
-        made, ids = list(selection.made.values()), {**new_ids, **selection.standing}
+        made = list(selection.made.values())
+        ids = {**new_ids, **selection.standing}
         min_rowid = await self._advance_rowid_counter(c)
         for one in made:
             if (counter := self._system.get(sequence_key(one.id))) is not None:
@@ -121,7 +122,8 @@ class Restore:
 
     def _layers(self, indexes: Collection[Index]) -> list[tuple[Manifest, set[Index]]]:
         """Return the indexes to read from each backup. An index is read from its last full copy onward."""
-        wanted, layers = set(indexes), []
+        wanted = set(indexes)
+        layers = []
         for backup in reversed(self._chain):
             if not wanted <= {*backup.whole, *backup.continued}:
                 raise sql_error(
@@ -139,7 +141,8 @@ class Restore:
         save: Callable[[RestoreCheckpoint], Awaitable[None]] | None = None,
     ) -> None:
         """Copy the rows from the checkpoint `first` on, and save a checkpoint after each file."""
-        layers, progress = self._layers(moved), self._archive.progress
+        layers = self._layers(moved)
+        progress = self._archive.progress
         before = layers[first.backup][0].files[first.file - 1 : first.file]
         if first.file and [file.sha256 for file in before] != [first.sha256]:
             raise sql_error(SqlState.IO_ERROR, "the backup was replaced while it was being restored")
@@ -166,7 +169,8 @@ class Restore:
 
 
 def _moved_rows(then: _AsOf, page: bytes, old: Index, new: Index) -> Writes:
-    cut, prefix = len(index_prefix(*old)), index_prefix(*new)
+    cut = len(index_prefix(*old))
+    prefix = index_prefix(*new)
     # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
     return [(prefix + key[cut:], value) for key, value in then.of(decode_page(page)) if len(key) > cut]
 

@@ -179,7 +179,8 @@ class Selection:
     def _must_be_free(self, one: Descriptor, database_id: int) -> None:
         if not isinstance(one, TableDesc | SequenceDesc | TypeDesc):
             return
-        names, schema_id = [one.name], self._id_here(one.schema_id)
+        names = [one.name]
+        schema_id = self._id_here(one.schema_id)
         if isinstance(one, TableDesc):
             names += [index.name for index in one.indexes] + [one.primary.name] * one.has_primary_key
         for name in names:

@@ -51,7 +51,8 @@ class TargetNames(msgspec.Struct, frozen=True):
     def resolve(self, catalog: Catalog, base: BackupTarget | None) -> BackupTarget:
         """Return a backup's target. An incremental backup also covers the objects of its base, even if dropped."""
         before = base or BackupTarget()
-        databases, tables = set(before.databases), set(before.tables)
+        databases = set(before.databases)
+        tables = set(before.tables)
         for name in self.names:
             if self.kind == "DATABASE" and (database := catalog.database(str(name))):
                 databases.add(database.id)

@@ -41,7 +41,8 @@ def _member(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
         use_parents(st.catalog, table)
     if bound.kind != "INSERT" or bound.conflict is not None:
         use_children(st.catalog, table)
-    binder, cols = DmlBinder(st), make_scan(st, table, table.name).columns
+    binder = DmlBinder(st)
+    cols = make_scan(st, table, table.name).columns
     given = {c.name: col for c, col in zip(bound.table.columns, bound.columns, strict=True) if not c.hidden}
     cells: list[Expr] = [Const(TEXT, None)] * table.next_position
     for column in table.columns:

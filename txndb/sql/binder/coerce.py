@@ -294,7 +294,8 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
     """Find a user-defined type, or a domain's base type. Built-in types take precedence."""
     if name.parts[0] == "pg_catalog":
         return None
-    catalog, info = st.catalog, st.info
+    catalog = st.catalog
+    info = st.info
     for schema in st.type_schemas(name.parts, name.pos):
         found = catalog.schema(schema, info.database_id)
         stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None

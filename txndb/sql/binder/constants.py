@@ -58,7 +58,8 @@ def loaded_value(catalog: Catalog, type_: SqlType, stored: Value) -> Any:
         ]
     if stored.kind == "composite":
         columns = attributes_of(catalog, type_.oid)
-        values, fields = dict(zip(stored.fields[::2], stored.fields[1::2], strict=True)), as_fields(columns)
+        values = dict(zip(stored.fields[::2], stored.fields[1::2], strict=True))
+        fields = as_fields(columns)
         pairs = zip(columns, fields, strict=True)
         return class_of(fields)([loaded_value(catalog, t, values.get(c.position)) for c, (_, t) in pairs])
     return stored.fields[0]

@@ -37,7 +37,8 @@ class SearchCycleColumns:
         self._st = exprs.st
         self._table = table
         self._own = names
-        search, cycle = table.search, table.cycle
+        search = table.search
+        cycle = table.cycle
         self.names: list[str] = []
         self._marks: list[Expr] = []
         if search is not None:
@@ -91,8 +92,10 @@ class SearchCycleColumns:
 
     def extended(self, plan: Logical) -> Logical:
         """Extend either term with the added columns of its own rows."""
-        own, parent = plan.columns[: len(self._own)], plan.columns[len(self._own) :]
-        search, cycle = self._table.search, self._table.cycle
+        own = plan.columns[: len(self._own)]
+        parent = plan.columns[len(self._own) :]
+        search = self._table.search
+        cycle = self._table.cycle
         made: list[Expr] = []
         if search is not None and search.depth_first:
             made.append(_path(parent[:1], self._row(own, search.by)))
@@ -100,7 +103,8 @@ class SearchCycleColumns:
             depth = Call(INT8, "next depth", parent[:1], lambda row: row[0] + 1) if parent else Const(INT8, 0)
             made.append(self._row(own, search.by, depth))
         if cycle is not None:
-            row, (marked, mark) = self._row(own, cycle.by), self._marks
+            row = self._row(own, cycle.by)
+            (marked, mark) = self._marks
             if parent:
                 plan = Filter(plan.columns, plan, (fns.make_operator(self._st, "<>", parent[-2], marked),))
                 mark = Case(mark.type, ((_is_on(parent[-1], row), marked),), mark)

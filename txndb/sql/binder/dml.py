@@ -133,7 +133,8 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
 def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """Bind an expression as the default value of a column."""
     binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
-    resolves_names, value = st.resolves_names, assign(st, binder.bind(expr), column, start_of(expr))
+    resolves_names = st.resolves_names
+    value = assign(st, binder.bind(expr), column, start_of(expr))
     st.resolves_names = resolves_names  # An insert into a serial column must not wait for unrelated DDL.
     return value
 
@@ -388,7 +389,8 @@ class DmlBinder:
         scan = make_scan(self.st, self.target.table, "")
         named = self.target.scope(scan.columns, scope.tables[0])
         for column, bare in zip(named.columns, self.target.scope(scan.columns, "").columns, strict=True):
-            column.source, column.origin = None, bare.origin
+            column.source = None
+            column.origin = bare.origin
         exprs = self.queries.exprs(named, "index expressions")
         wanted = [exprs.bind_known(element.expr) for element in node.elements]
         given = _conjuncts(exprs.bind_condition(node.target_where, "WHERE")) if node.target_where else []
@@ -524,7 +526,8 @@ class DmlBinder:
                 SqlState.SYNTAX_ERROR, "number of columns does not match number of values", position=given.pos
             )
         row = MakeArray(row_type((col.type, col.name) for col in plan.columns), plan.columns)
-        made, result = self.st.new_col(row.type, "row"), self.st.new_col(row.type, "scalar")
+        made = self.st.new_col(row.type, "row")
+        result = self.st.new_col(row.type, "scalar")
         exprs.applies.append((result, Project((made,), plan, (row,)), "scalar", tuple(inner.outer.values())))
         yield from ((field, given.pos) for _, field in all_fields(self.st, result))
 
@@ -641,9 +644,11 @@ _GENERATED = 'Column "{}" is a generated column.'
 def _takes_value(column: ColumnDesc, overriding: str | None) -> bool:
     """Whether INSERT stores the value given for a column. Raise 428C9 if no value may be given."""
     if column.generated is not None:
-        detail, hint = _GENERATED, ""
+        detail = _GENERATED
+        hint = ""
     elif column.identity == "a" and overriding is None:
-        detail, hint = _IDENTITY_ALWAYS, "Use OVERRIDING SYSTEM VALUE to override."
+        detail = _IDENTITY_ALWAYS
+        hint = "Use OVERRIDING SYSTEM VALUE to override."
     else:
         return not (overriding == "USER" and column.identity)
     message = f'cannot insert a non-DEFAULT value into column "{column.name}"'

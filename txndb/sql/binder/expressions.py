@@ -152,7 +152,8 @@ class ExprBinder:
         """Bind one expression; a literal of unknown type stays unknown."""
         yield_point()
         st = self.st
-        outer, st.used_extension = st.used_extension, ""
+        outer = st.used_extension
+        st.used_extension = ""
         try:
             bound = with_derived_collation(st, _HANDLERS[type(node)](self, node))
         except KeyError:
@@ -278,8 +279,10 @@ class ExprBinder:
 
     def _lazily(self, bind: Callable[[], Expr]) -> Expr:
         """Bind an expression with branches, so that its subqueries have no effect unless they are reached."""
-        st, first = self.st, len(self.applies)
-        before, st.calls = st.calls, False
+        st = self.st
+        first = len(self.applies)
+        before = st.calls
+        st.calls = False
         made = bind()
         made = inlined(st, self.applies, made, first) if st.calls else guard_subqueries(self, made, first)
         st.calls |= before
@@ -322,7 +325,8 @@ class ExprBinder:
             raise
 
     def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Expr:
-        ours, theirs = self.values_of(left), self.values_of(right)
+        ours = self.values_of(left)
+        theirs = self.values_of(right)
         if len(ours) != len(theirs):
             raise sql_error(
                 SqlState.SYNTAX_ERROR, "unequal number of entries in row expressions", position=position
@@ -339,7 +343,8 @@ class ExprBinder:
 
     def expand_star(self, node: ast.Expr) -> list[tuple[str, Expr]] | None:
         """Return the columns that `*`, `t.*` or `(row).*` stands for, and None for any other expression."""
-        st, resolver = self.st, self.st.resolving(node)
+        st = self.st
+        resolver = self.st.resolving(node)
         if isinstance(node, ast.FieldSelect) and node.field == "*":
             row = self.bind(node.base)
             if not row.type.fields and row.type.category != "C":
@@ -418,7 +423,8 @@ class ExprBinder:
         return IsTest(BOOL, bound, "NULL", node.negated)
 
     def _is_distinct(self, node: ast.IsDistinct) -> Expr:
-        left, right = node.left, node.right
+        left = node.left
+        right = node.right
         if isinstance(left, ast.RowExpr) and isinstance(right, ast.RowExpr):
             equal = self._row_comparison("=", left, right, node.pos)
         else:
@@ -430,7 +436,8 @@ class ExprBinder:
         return And(BOOL, tests) if node.negated else Or(BOOL, tests)
 
     def _like(self, node: ast.Like) -> Expr:
-        arg, pattern = self.bind(node.arg), self.bind(node.pattern)
+        arg = self.bind(node.arg)
+        pattern = self.bind(node.pattern)
         if node.kind == "SIMILAR TO":
             escape = self.bind(node.escape) if node.escape else None
             args = [pattern] if escape is None else [pattern, escape]
@@ -442,7 +449,9 @@ class ExprBinder:
         return self.operator(op, arg, pattern, node.pos)
 
     def _between(self, node: ast.Between) -> Expr:
-        arg, low, high = self.bind(node.arg), self.bind(node.low), self.bind(node.high)
+        arg = self.bind(node.arg)
+        low = self.bind(node.low)
+        high = self.bind(node.high)
         inside: Expr = self._range(arg, low, high, node.pos)
         if node.symmetric:
             inside = Or(BOOL, (inside, self._range(arg, high, low, node.pos)))
@@ -559,7 +568,8 @@ class ExprBinder:
         # Arrays cannot be collected into an array, so each is wrapped in a row with one field.
         call = self._element_test(node.op, left, plan.columns[0], node.pos)
         row = MakeArray(row_type([(call.args[1].type, "f1")]), call.args[1:])
-        members, outer = self.st.new_col(row.type, "rows"), self.applies[-1][3]
+        members = self.st.new_col(row.type, "rows")
+        outer = self.applies[-1][3]
         project = Project((self.st.new_col(row.type, "row"),), plan, (row,))
         self.applies[-1] = (members, project, "list", outer)
         compare = partial(_with_only_field, fns.plain_callable(call))
@@ -787,7 +797,8 @@ class ExprBinder:
 
     def applied(self, name: tuple[str, ...], args: Sequence[Expr]) -> Expr:
         """Resolve a built-in or user-defined function over bound arguments."""
-        scope, names = Scope(), list(map(str, range(len(args))))
+        scope = Scope()
+        names = list(map(str, range(len(args))))
         scope.add_table("", names, args)
         call = ast.FunctionCall(name, tuple(ast.ColumnRef((one,)) for one in names))
         return ExprBinder(self.st, scope, self.bind_query).bind(call)
@@ -855,7 +866,8 @@ class ExprBinder:
     def _nullif(self, node: ast.FunctionCall) -> Expr:
         if len(node.args) != 2:
             raise sql_error(SqlState.SYNTAX_ERROR, "NULLIF requires two arguments", position=node.pos)
-        first, right = self.bind(node.args[0]), self.bind(node.args[1])
+        first = self.bind(node.args[0])
+        right = self.bind(node.args[1])
 
         def body(left: Expr) -> Expr:
             equal = self.operator("=", left, right, node.pos)

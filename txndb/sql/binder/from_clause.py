@@ -70,7 +70,8 @@ def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scop
     """Bind the FROM items into `scope` as a cross join. No items yield one row without columns."""
     plan: Logical | None = None
     for item in items:
-        names, lateral = scope.sibling(), Scope(scope)
+        names = scope.sibling()
+        lateral = Scope(scope)
         right = bind_item(binder, item, names, lateral if plan is not None and may_be_lateral(item) else None)
         scope.merge(names)
         plan = right if plan is None else joined(binder.st, "INNER", plan, right, [], lateral)
@@ -246,7 +247,8 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
     if not has_descendants(table, only=only):
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
-    shared, members = {col.name: col for col in scan.columns[:-2]}, []
+    shared = {col.name: col for col in scan.columns[:-2]}
+    members = []
     for member in () if only else storage_tables_of(st.catalog, table):
         st.scanned_tables.add(member.id)
         own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
@@ -322,19 +324,23 @@ def _bind_cte_reference(binder: BindsQueries, item: ast.TableRef, scope: Scope, 
     _name_columns(scope, alias, names, plan.columns, item.alias)
     if recursion is not None:  # `*` in the recursive term omits the columns of SEARCH and CYCLE
         for column in scope.columns[len(scope.columns) - recursion.added :]:
-            column.starred, column.listed = False, False
+            column.starred = False
+            column.listed = False
     return plan
 
 
 def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """Bind a CTE's query, which sees only the CTEs that were defined before it."""
-    st, cte = binder.st, common.table
+    st = binder.st
+    cte = common.table
     if not isinstance(cte.query, ast.Query):
         return _bind_returning_rows(binder, common, position)
     number = next((i for i, (known, *_) in enumerate(st.shared) if known is cte), None)
     if number is None:
-        saved, st.ctes = st.ctes, st.ctes[: common.level]
-        known, first_id = len(common.scope.outer), st.next_column_id
+        saved = st.ctes
+        st.ctes = st.ctes[: common.level]
+        known = len(common.scope.outer)
+        first_id = st.next_column_id
         try:
             plan, names = bind_cte(binder, cte, common.scope)
         finally:
@@ -398,7 +404,8 @@ def plan_modifying_cte(st: BindContext, common: Cte) -> ModifyingCte:
     for change in st.changes:
         if change.table is common.table:
             return change
-    saved, st.ctes = st.ctes, st.ctes[: common.level]
+    saved = st.ctes
+    st.ctes = st.ctes[: common.level]
     try:
         plan = st.plan_modifying_cte(common.table.query)
     finally:
@@ -411,7 +418,8 @@ def plan_modifying_cte(st: BindContext, common: Cte) -> ModifyingCte:
 
 def _bind_returning_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """Bind a reference to the RETURNING rows of a data-modifying CTE."""
-    st, cte = binder.st, common.table
+    st = binder.st
+    cte = common.table
     change = plan_modifying_cte(st, common)
     if change.plan.output is None:
         message = f'WITH query "{cte.name}" does not have a RETURNING clause'
@@ -442,7 +450,8 @@ def _join(binder: BindsQueries, item: ast.Join, scope: Scope, before: Scope | No
         shown = [column for column in names.columns if column.starred]
         _name_columns(scope, item.alias.name, [c.name for c in shown], [c.col for c in shown], item.alias)
         for named, column in zip(reversed(scope.columns), reversed(shown), strict=False):
-            named.source, named.origin = column.source, column.origin
+            named.source = column.source
+            named.origin = column.origin
     return plan
 
 
@@ -451,7 +460,9 @@ def check_unreferenced_ctes(binder: BindsQueries) -> None:
     st = binder.st
     while st.unnamed:
         _, (common, visible) = st.unnamed.popitem()
-        st.ctes, table, scope = visible[: common.level], common.table, common.scope
+        st.ctes = visible[: common.level]
+        table = common.table
+        scope = common.scope
         yield_point(len(st.ctes) // 256)
         if isinstance(table.query, ast.Query):
             bind_cte(binder, table, scope)

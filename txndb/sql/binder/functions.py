@@ -138,7 +138,8 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
 
 def note_member(st: BindContext, node: ast.Expr) -> None:
     """After an expression is bound, check the schema in its OPERATOR(…), and record that it uses an extension."""
-    extension, st.used_extension = st.used_extension, ""
+    extension = st.used_extension
+    st.used_extension = ""
     if isinstance(node, ast.Operation) and node.schema:
         st.schemas_of((node.schema, node.op), node.pos)
         if not extension or extension_schema(st.naming, extension) != node.schema:
@@ -260,7 +261,8 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
             coerced.append(coerce(st, arg, TEXT, "i") if arg.type.oid == UNKNOWN.oid else arg)
         else:
             coerced.append(coerce(st, arg, target, "a"))
-    result, volatility = found.result, found.volatility
+    result = found.result
+    volatility = found.volatility
     st.has_effects |= volatility == "v"
     st.needs_own_transaction |= found.uses_transaction or (volatility == "v" and name != "nextval")
     st.reads_catalog |= found.reads_catalog and volatility == "s"

@@ -62,10 +62,13 @@ def group(
         if sets is None
         else group_by_sets(st, plan, groups, tuple(aggregates), groupings, sets)
     )
-    key_cols, rest = made.columns[: len(groups)], made.columns[len(groups) :]
-    aggregate_cols, grouping_cols = rest[: len(aggregates)], rest[len(aggregates) :]
+    key_cols = made.columns[: len(groups)]
+    rest = made.columns[len(groups) :]
+    aggregate_cols = rest[: len(aggregates)]
+    grouping_cols = rest[len(aggregates) :]
 
-    key_places, aggregate_places = ExprIndex(keys), ExprIndex(aggregates)
+    key_places = ExprIndex(keys)
+    aggregate_places = ExprIndex(aggregates)
 
     def replace(node: Expr) -> Expr | None:
         if isinstance(node, Aggregate):

@@ -40,7 +40,8 @@ def as_counts(call: ast.FunctionCall) -> ast.Expr:
 def _comes_before(keys: Sequence[ast.SortKey], values: Sequence[ast.Expr], *, or_ties: bool) -> ast.Expr:
     if not keys:
         return ast.Literal("boolean", or_ties)
-    key, value = keys[0], values[0]
+    key = keys[0]
+    value = values[0]
     nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
     by_value = ast.Binary(">" if key.descending else "<", key.expr, value, pos=value.pos)
     decided = ast.FunctionCall(("coalesce",), (by_value, ast.IsTest(key.expr, "NULL", not nulls_first)))

@@ -87,7 +87,8 @@ def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
 
 def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:
     """Bind the partition constraint: whether a row routes to this table at every level. It is never NULL."""
-    catalog, tests = exprs.st.catalog, []
+    catalog = exprs.st.catalog
+    tests = []
     for parent in ancestors_of(catalog, table):
         takes = partial(_takes, bounds_of(catalog, parent), table.id)
         tests.append(Call(BOOL, f"is in {table.id}", partition_key(exprs, parent), takes, strict=False))

@@ -39,7 +39,9 @@ def bind_join(
 ) -> tuple[Logical, Scope]:
     """Return a join's plan and scope. `before` is the scope outside the join that its lateral items may read."""
     kind = "INNER" if item.kind == "CROSS" else item.kind
-    left_names, right_names, names = scope.sibling(), scope.sibling(), scope.sibling()
+    left_names = scope.sibling()
+    right_names = scope.sibling()
+    names = scope.sibling()
     left = bind_item(item.left, left_names, before if may_be_lateral(item.left) else None)
     visible = (before or scope).sibling()
     visible.merge(left_names)
@@ -100,7 +102,8 @@ def _with_subqueries(
     """Place the subqueries of an outer join's condition, which cannot be evaluated above the join. A subquery that
     reads one side is applied to that side. One that reads both, or is volatile, is inlined."""
     condition = guard_subqueries(exprs, condition, 0)
-    sides, of_both = [left, right], []
+    sides = [left, right]
+    of_both = []
     for subquery in list(exprs.applies):
         _, plan, _, outer = subquery
         at = next((at for at in (0, 1) if all(column in sides[at].columns for column, _ in outer)), None)
@@ -121,7 +124,8 @@ def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, n
         using = tuple(dict.fromkeys(c.name for c in left.columns if c.starred and c.name in right_names))
     if item.using_alias:
         names.add_table(item.using_alias, [], [])
-    conditions, stored = [], []
+    conditions = []
+    stored = []
     for at, name in enumerate(using):
         if name in using[:at]:
             raise sql_error(

@@ -24,7 +24,8 @@ from txndb.sqlstate import SqlState
 
 
 def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
-    st, queries = binder.st, binder.queries
+    st = binder.st
+    queries = binder.queries
     _check_clauses(node)
     found = st.find_relation(node.table)
     if isinstance(found, ViewDesc) or (isinstance(found, TableDesc) and found.query):
@@ -32,7 +33,9 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     table = binder.resolve_target(node.table, node.with_, "UPDATE")
     alias = node.alias or table.name
     rows = binder.target.rows(alias)
-    own, source, both = binder.target.scope(rows.columns, alias), Scope(), Scope()
+    own = binder.target.scope(rows.columns, alias)
+    source = Scope()
+    both = Scope()
     given = bind_from(queries, (node.source,), source)
     both.merge(own)
     both.merge(source)

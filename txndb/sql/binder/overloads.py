@@ -67,7 +67,8 @@ def visible_functions(
 ) -> list[tuple[int, FunctionDesc]]:
     """Return the functions that a name may refer to, each with its schema's rank in the search path."""
     ids = _schema_ids(st, parts, st.schemas_of(parts, position))
-    here, name = st.info.database_id, parts[-1]
+    here = st.info.database_id
+    name = parts[-1]
     return [(ids.index(one), f) for one in dict.fromkeys(ids) for f in st.catalog.overloads(here, name, one)]
 
 
@@ -85,7 +86,8 @@ def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: 
     if takes and declared[takes[-1]].mode == "v" and not call.variadic and len(call.args) >= len(takes):
         if names:
             return None
-        array, more = declared[takes[-1]].type_oid, count - len(takes) + 1
+        array = declared[takes[-1]].type_oid
+        more = count - len(takes) + 1
         element = _ELEMENTS.get(array) or type_by_oid(array).element
         oids = [declared[at].type_oid for at in takes[:-1]] + [element] * more
         return Overload(function, tuple(oids), (*takes[:-1], *takes[-1:] * more), True, rank)

@@ -56,11 +56,14 @@ class Policies:
                 SqlState.INSUFFICIENT_PRIVILEGE,
                 f'query would be affected by row-level security policy for table "{table.name}"',
             )
-        self._st, self._acl_checker, self._table = queries.st, required.acl_checker, table
+        self._st = queries.st
+        self._acl_checker = required.acl_checker
+        self._table = table
         self._exprs = policy_binder(queries, table, cols)
 
     def _bound(self, policy: PolicyDesc, text: Definition) -> Expr:
-        name, under_way = self._table.name, self._st.required_privileges.in_policies
+        name = self._table.name
+        under_way = self._st.required_privileges.in_policies
         if text is NOT_FOR_THE_PAST:
             detail = "It reads other tables, calls a function, or its table has other columns now."
             raise sql_error(
@@ -82,7 +85,8 @@ class Policies:
 
     def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Expr]]:
         """Return the OR of the permissive policies, then each restrictive policy with its name."""
-        permissive, restrictive = [], []
+        permissive = []
+        restrictive = []
         for policy in self._table.policies:
             text = policy.check if new and policy.check is not None else policy.using
             applies = policy.command in ("ALL", command) and any(

@@ -44,14 +44,18 @@ class SqlRestorer(Restorer):
         self._path = context.info.search_path
 
     def output_context(self) -> EvalContext:
-        made, parameters = EvalContext(names=_QualifiedNames(self._context)), self._context.info.parameters
+        made = EvalContext(names=_QualifiedNames(self._context))
+        parameters = self._context.info.parameters
         if parameters is not None:
             made.zone = session_zone(parameters.show("timezone"))
         return made
 
     def object_name(self, found: TableDesc | ViewDesc | TypeDesc | FunctionDesc) -> tuple[str, ...]:
-        catalog, here, name = self.catalog, found.database_id, found.name
-        schema, virtual = self.find(found.schema_id).name, self._context.virtual
+        catalog = self.catalog
+        here = found.database_id
+        name = found.name
+        schema = self.find(found.schema_id).name
+        virtual = self._context.virtual
         if schema not in self._path:
             return schema, name
         if isinstance(found, FunctionDesc):
@@ -78,7 +82,8 @@ class SqlRestorer(Restorer):
 
     def _member(self, extension_id: int, expression: Value) -> Any:
         """Qualify an extension's function or operator. PostgreSQL would otherwise fail, or compare citext as text."""
-        made, extension = self._load(expression), EXTENSIONS_BY_ID[extension_id].name
+        made = self._load(expression)
+        extension = EXTENSIONS_BY_ID[extension_id].name
         if isinstance(made, ast.FunctionCall) and (name := made.name[-1]) in FUNCTION_EXTENSIONS:
             return replace(made, name=(*function_qualifier(self._context, extension, name), name))
         for schema in member_qualifier(self._context, extension):
@@ -87,7 +92,8 @@ class SqlRestorer(Restorer):
 
     def _mirrored(self, tree: Node) -> Any:
         """Print a join of two tables with USING again, while the columns still have the same names."""
-        made, on = super()._mirrored(tree), tree.fields[3] if tree.kind == "join" else None
+        made = super()._mirrored(tree)
+        on = tree.fields[3] if tree.kind == "join" else None
         if (
             isinstance(on, Node)
             and on.kind == "using"
@@ -202,7 +208,8 @@ def view_sql(context: CatalogContext, view: TableDesc | ViewDesc, pretty: bool =
     if view.query.tree is None:
         return view.query.text
     query = SqlRestorer(context).syntax(view.query)
-    names, first = tuple(column.name for column in view.columns if not column.hidden), _first_operand(query)
+    names = tuple(column.name for column in view.columns if not column.hidden)
+    first = _first_operand(query)
     if isinstance(first, ast.Select):
         query = _with_targets(
             query, tuple(replace(t, alias=n) for t, n in zip(first.targets, names, strict=True))

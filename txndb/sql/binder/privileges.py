@@ -76,7 +76,8 @@ class RequiredPrivileges:
 
     @contextmanager
     def through(self, view: RelationPrivileges) -> Iterator[None]:
-        outer, self.via = self.via, view
+        outer = self.via
+        self.via = view
         try:
             yield
         finally:

@@ -219,7 +219,8 @@ class QueryBinder:
 
     def _set_operation(self, body: ast.SetOperation, scope: Scope) -> tuple[Logical, list[str]]:
         first, names = self.bind_operand(body.operands[0], scope)
-        inputs, types = [first], [c.type for c in first.columns]
+        inputs = [first]
+        types = [c.type for c in first.columns]
         domains = [self.st.domains.get(c.id, 0) for c in first.columns]
 
         def combined() -> Logical:
@@ -245,7 +246,8 @@ class QueryBinder:
             ]
             # As in PostgreSQL, the operands so far are combined in the types that they had.
             if common != types:
-                inputs, types = [self.retype(self.coerce_unknown_outputs(combined(), common), common)], common
+                inputs = [self.retype(self.coerce_unknown_outputs(combined(), common), common)]
+                types = common
             inputs.append(self.retype(self.coerce_unknown_outputs(right, types), types))
             if not body.all:
                 for type_, place in zip(types, target_places(body, len(types)), strict=True):
@@ -266,7 +268,8 @@ class QueryBinder:
             return plan
         exprs: list[Expr] = list(plan.exprs if isinstance(plan, Project) else plan.columns)
         below = plan.input if isinstance(plan, Project) else plan
-        cols, constants = list(plan.columns), _untyped_constants(below)
+        cols = list(plan.columns)
+        constants = _untyped_constants(below)
         for i, (expr, type_) in enumerate(zip(exprs, types, strict=False)):
             if expr.type.oid == UNKNOWN.oid:
                 expr = constants.get(expr.id, expr) if isinstance(expr, Col) else expr
@@ -400,10 +403,14 @@ class SelectBinder:
         on = [self._distinct_key(node, targets) for node in select.distinct_on]
         having = None
         if select.having is not None:
-            windows, self.exprs.windows, self.exprs.clause = self.exprs.windows, None, "HAVING"
+            windows = self.exprs.windows
+            self.exprs.windows = None
+            self.exprs.clause = "HAVING"
             self.exprs.sets_allowed = False
             having = self.exprs.bind_condition(select.having, "HAVING")
-            self.exprs.windows, self.exprs.clause, self.exprs.sets_allowed = windows, "", True
+            self.exprs.windows = windows
+            self.exprs.clause = ""
+            self.exprs.sets_allowed = True
         grouped = bool(select.group_by) or having is not None
         exprs = [t.expr for t in targets] + [i.expr for i in items] + on
         exprs += [having] if having is not None else []
@@ -427,7 +434,9 @@ class SelectBinder:
             self._must_not_lock("set-returning functions in the target list")
         names = [t.name for t in targets]
         sorted_by = len(targets) + len(items)
-        outputs, keys, on = exprs[: len(targets)], exprs[len(targets) : sorted_by], exprs[sorted_by:]
+        outputs = exprs[: len(targets)]
+        keys = exprs[len(targets) : sorted_by]
+        on = exprs[sorted_by:]
         if sets_last and any(map(contains_set, outputs)):
             plan = self._sets_of_distinct(plan, names, outputs, keys, items, on)
         else:

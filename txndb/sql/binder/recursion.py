@@ -79,7 +79,8 @@ def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
 
 def bind_recursive(binder: BindsQueries, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
     """Return the plan and the column names of a recursive CTE."""
-    st, query = binder.st, table.query
+    st = binder.st
+    query = table.query
     assert isinstance(query, ast.Query)
     body = _union_of(table, query)
     depth = len(st.ctes)
@@ -101,9 +102,12 @@ def _rounds(
     if len(table.columns) > len(names):
         return base, names  # the caller reports this error
     names = [*table.columns, *names[len(table.columns) :]]
-    trail, second = SearchCycleColumns(binder.exprs(Scope(), "CYCLE"), table, names), body.right
+    trail = SearchCycleColumns(binder.exprs(Scope(), "CYCLE"), table, names)
+    second = body.right
     if trail.names:
-        base, names, second = trail.extended(base), [*names, *trail.names], trail.with_added_columns(second)
+        base = trail.extended(base)
+        names = [*names, *trail.names]
+        second = trail.with_added_columns(second)
     columns = tuple(st.new_col(c.type, name) for c, name in zip(base.columns, names, strict=False))
     recursion = Recursion(table, names, columns, len(st.recursions) + st.recursions_done, scope.parent)
     recursion.added = len(trail.names)

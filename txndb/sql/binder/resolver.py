@@ -108,7 +108,8 @@ class Resolver:
         self, position: int, columns: Sequence[ResolvedColumn], results: Sequence[SqlType]
     ) -> None:
         """Give origins to the columns of functions in FROM. A result of a composite type follows that type."""
-        number, left = self.range_number(position), iter(columns)
+        number = self.range_number(position)
+        left = iter(columns)
         stored: list[Value] = []
         named: list[ResolvedColumn] = []
         for type_ in results:
@@ -133,7 +134,8 @@ class Resolver:
         """
         if columns and columns[0].range is not None and not any(map(self._has_alias, columns)):
             return node("row", columns[0].range)
-        items, names = list_node([c.origin for c in columns]), list_node([c.name for c in columns])
+        items = list_node([c.origin for c in columns])
+        names = list_node([c.name for c in columns])
         built = node("call", "coalesce", list_node([node("make row", items, names)]))
         if not (may_be_missing and columns):
             return built
@@ -189,7 +191,8 @@ class Resolver:
         if isinstance(value, ast.Star) and value.pos in self.stars:
             named = [(column.name, column.origin) for column in self.stars[value.pos]]
         elif isinstance(value, ast.FieldSelect) and value.field == "*":
-            type_, base = self.row_types[value.pos], self._store(value.base)
+            type_ = self.row_types[value.pos]
+            base = self._store(value.base)
             named = [(name, self.field(base, type_, name)) for name, _ in fields_of(self._catalog, type_)]
             if len(dict(named)) < len(named):
                 message = "a stored definition cannot expand a record that has two fields of the same name"
@@ -210,7 +213,8 @@ class Resolver:
             case ast.Literal():
                 return self._literal(syntax)
             case ast.Cast():
-                arg, type_ = self._store(syntax.arg), self._store(syntax.type)
+                arg = self._store(syntax.arg)
+                type_ = self._store(syntax.type)
                 is_typed = isinstance(arg, Node) and arg.kind == "constant" and arg.fields[0] == type_
                 return arg if isinstance(arg, Node) and is_typed else node("cast", arg, type_)
             case ast.RowExpr() if len(types := self._constants.get(syntax.pos, set())) == 1:

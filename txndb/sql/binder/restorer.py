@@ -145,7 +145,8 @@ class Restorer:
 
     def _is_modified(self, cast: Any) -> bool:
         """Whether a cast only applies a type modifier or a domain to a constant of the type below."""
-        arg, (oid, _) = cast.fields[0], cast.fields[1].fields
+        arg = cast.fields[0]
+        (oid, _) = cast.fields[1].fields
         domain = self.catalog.type_by_oid(oid)
         return arg.kind == "constant" and arg.fields[0].fields[0] in (oid, domain and domain.base_oid)
 
@@ -160,7 +161,8 @@ class Restorer:
         return ast.Literal(kind, Decimal(value) if kind == "numeric" else value)
 
     def _constant(self, type_node: Any, stored: Value) -> ast.Expr:
-        type_, name = type_by_oid(type_node.fields[0]), self._load(type_node)
+        type_ = type_by_oid(type_node.fields[0])
+        name = self._load(type_node)
         if isinstance(stored, Node) and stored.kind == "by name":
             text = str(stored.fields[0])
         else:

@@ -22,7 +22,8 @@ _HASH_BYTES: Final = 6
 
 def sampled(exprs: ExprBinder, item: ast.SampledTable, scan: Logical) -> Logical:
     """Filter a scan by its TABLESAMPLE clause."""
-    method, table = item.method, item.table
+    method = item.method
+    table = item.table
     if not isinstance(scan, Scan) or scan.table.name != table.name.name:
         message = "TABLESAMPLE clause can only be applied to tables and materialized views"
         raise FeatureNotSupportedError(message, position=item.pos)

@@ -278,7 +278,8 @@ class BindContext:
             if not isinstance(table.query, ast.Query) and (scope.parent is not None or not self.is_top):
                 message = "WITH clause containing a data-modifying statement must be at the top level"
                 raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=table.pos)
-        before, references = len(self.ctes), _table_names(owner if tables else None)
+        before = len(self.ctes)
+        references = _table_names(owner if tables else None)
         frames = [
             {table.name: Cte(table, before + (len(tables) if table.recursive else at), scope, references)}
             for at, table in enumerate(tables)
@@ -306,7 +307,8 @@ class BindContext:
         if isinstance(found, VirtualTable):
             stored = node("name", list_node((found.schema, found.name)), False)
         else:
-            stored, self.relations[found.id] = node("relation", found.id, name.only), None
+            stored = node("relation", found.id, name.only)
+            self.relations[found.id] = None
         if resolver := self.resolving(name):
             resolver.relations[name.pos] = stored
             if isinstance(found, VirtualTable) and found.extension:
@@ -437,7 +439,8 @@ class Scope:
     @classmethod
     def of_table(cls, alias: str, table: TableDesc, cols: Sequence[Col]) -> Scope:
         """Return a scope with the visible columns of a scan."""
-        scope, pairs = cls(), zip(table.columns, cols, strict=True)
+        scope = cls()
+        pairs = zip(table.columns, cols, strict=True)
         scope.tables.append(alias)
         scope.columns += [ScopeColumn(column.name, alias, col) for column, col in pairs if not column.hidden]
         return scope
@@ -487,7 +490,8 @@ class Scope:
         """Return the columns of this scope that match a name."""
         if len(parts) == 1:
             return [c for c in self.columns if c.name == parts[0] and c.unqualified]
-        table, name = self.table_key(parts[:-1]), parts[-1]
+        table = self.table_key(parts[:-1])
+        name = parts[-1]
         if len(parts) > 4 or (len(parts) > 2 and self.schemas.get(table, parts[-3]) != parts[-3]):
             return []
         return [c for c in self.columns if c.name == name and c.table == table]

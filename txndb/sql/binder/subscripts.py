@@ -50,7 +50,8 @@ def _index(binder: BindsExprs, node: ast.Expr) -> Expr:
 
 def _sliced(binder: BindsExprs, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
     """Return which bounds of a slice are given, and their bound expressions."""
-    pattern, given = [], []
+    pattern = []
+    given = []
     for place in places:
         if isinstance(place, ast.Subscript):
             pattern.append((True, True))
@@ -174,7 +175,8 @@ def with_part(binder: BindsExprs, target: ast.Expr, old: Expr, value: Callable[[
         target = target.base if isinstance(target, ast.FieldSelect) else _places(target)[0]
 
     def changed(whole: Expr, depth: int) -> Expr:
-        step, last = steps[depth], depth == len(steps) - 1
+        step = steps[depth]
+        last = depth == len(steps) - 1
         if not isinstance(step, ast.FieldSelect):
             part = value if last else lambda _: changed(bind_access(binder, step, whole), depth + 1)
             return bind_assignment(binder, step, whole.type, whole, part)

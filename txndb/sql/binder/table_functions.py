@@ -40,7 +40,8 @@ class _Rows(NamedTuple):
 
 def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str, list[SqlType]]:
     """Return the rows, the names of their columns, the name of the item, and the types of the results."""
-    st, first = exprs.st, item.call
+    st = exprs.st
+    first = item.call
     alias = item.alias.name if item.alias else _name(first)
     defined = (
         row_type((resolve_type_name(st, d.type), d.name) for d in item.definitions)
@@ -70,7 +71,8 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
             raise _needs_no_definitions(item)
         row = Call(defined, "defined", columns[:1], partial(_as_defined, defined))
         plan = Project((st.new_col(defined, alias), *columns[1:]), plan, (row, *columns[1:]))
-    names, types = [column.name for column in columns], [column.type for column in plan.columns]
+    names = [column.name for column in columns]
+    types = [column.type for column in plan.columns]
     if defined is None or _name(first) not in ROW_FUNCTIONS:
         plan, names = spread_rows(st, plan, names)
     return _in_domains(exprs, plan, item.definitions), names, alias, [TEXT] * len(names) if defined else types
@@ -97,7 +99,8 @@ def _bind(
     call: ast.FunctionCall | ast.SqlValueFunction,
     defined: SqlType | None,
 ) -> list[_Rows]:
-    st, name = exprs.st, _name(call)
+    st = exprs.st
+    name = _name(call)
     if isinstance(call, ast.FunctionCall):
         own = _of_user(exprs, item, call, defined)
         if own is not None:

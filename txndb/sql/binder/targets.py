@@ -63,9 +63,11 @@ class DmlTarget:
     """The target of one DML statement, resolved through any updatable views."""
 
     def __init__(self, queries: QueryBinder, name: ast.Name, event: str) -> None:
-        self._queries, self._event = queries, event
+        self._queries = queries
+        self._event = event
         st = self._st = queries.st
-        self.name, self._named = name.name, name
+        self.name = name.name
+        self._named = name
         self.views: list[ViewDesc] = []
         """The views between the statement and the table, outermost first."""
         self._required_privileges: list[RelationPrivileges] = []
@@ -86,7 +88,8 @@ class DmlTarget:
         else:
             raise self._refused(self.views[-1])
         st.calls |= bool(self.table.triggers)
-        self.stored, self._only = self.table, name.only or event == "INSERT"
+        self.stored = self.table
+        self._only = name.only or event == "INSERT"
         if has_descendants(self.table, only=self._only):
             self.table = expand_inheritance(self.table)
         self.defaults: dict[int, Definition] = {}
@@ -139,7 +142,8 @@ class DmlTarget:
         return found
 
     def _map_columns(self, depth: int) -> None:
-        view, cols = self.views[depth], make_scan(self._st, self.table, "").columns
+        view = self.views[depth]
+        cols = make_scan(self._st, self.table, "").columns
         stored = {
             col.id: column for col, column in zip(cols, self.table.columns, strict=True) if not column.hidden
         }

@@ -44,14 +44,17 @@ class UserAggregate:
         for callee, call in ((desc.step, self.step), (desc.final, self.final)):
             if callee is not None and callee.function_id != called_id(call):
                 raise FeatureNotSupportedError("a function of the aggregate is hidden by another of its name")
-        self._state, self._start, self._nulls = state, desc.start, (None,) * len(given)
+        self._state = state
+        self._start = desc.start
+        self._nulls = (None,) * len(given)
 
     def __call__(self, ctx: Any, rows: Sequence[tuple[Any, ...]]) -> Any:
         state = None if self._start is None else parse_text(self._state, self._start, ctx)
         if self.step.strict:
             rows = [row for row in rows if None not in row]
             if state is None and rows:
-                state, rows = rows[0][0], rows[1:]
+                state = rows[0][0]
+                rows = rows[1:]
         for row in rows:
             state = _value(self.step, (state, *row), ctx)
         return _value(self.final, (state, *self._nulls), ctx)

@@ -35,7 +35,10 @@ def bind_view(binder: BindsQueries, view: ViewDesc) -> Logical:
 def inside_definition(st: BindContext, checker: AclChecker) -> Iterator[None]:
     """Bind a stored definition with a role's privileges, isolated from the statement's CTEs and variables."""
     saved = st.ctes, st.variables, st.resolver, st.required_privileges.acl_checker
-    st.ctes, st.variables, st.resolver, st.required_privileges.acl_checker = [], None, None, checker
+    st.ctes = []
+    st.variables = None
+    st.resolver = None
+    st.required_privileges.acl_checker = checker
     try:
         yield
     finally:

@@ -136,10 +136,12 @@ def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> t
 
 
 def _frame(binder: BindsExprs, spec: ast.WindowSpec, order: tuple[tuple[Expr, bool, bool], ...]) -> Frame:
-    frame, position = spec.frame, spec.pos
+    frame = spec.frame
+    position = spec.pos
     if frame is None:
         return Frame()
-    start, end = frame.start, frame.end or ast.FrameBound("CURRENT", pos=frame.pos)
+    start = frame.start
+    end = frame.end or ast.FrameBound("CURRENT", pos=frame.pos)
     if problem := _misplaced(start, end):
         raise sql_error(
             SqlState.WINDOWING_ERROR, problem, position=start.pos if "cannot be" in problem else end.pos

@@ -119,7 +119,8 @@ class ClusterActivity(msgspec.Struct):
 
     def deadlocked(self) -> list[int]:
         """Return the process ids of deadlock victims: in each cycle, the READ COMMITTED waiter that began last."""
-        waits, owners = self.blocking(), self.by_attempt()
+        waits = self.blocking()
+        owners = self.by_attempt()
         for one in owners.values():
             if one.defining:
                 waits[one.process_id] += [
@@ -134,7 +135,8 @@ class ClusterActivity(msgspec.Struct):
 
 
 def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
-    todo, seen = list(waits[first]), set()
+    todo = list(waits[first])
+    seen = set()
     while todo:
         if (one := todo.pop()) not in seen:
             seen.add(one)

@@ -219,7 +219,8 @@ def referenced_roles(found: Descriptor) -> set[int]:
     settings."""
     if isinstance(found, RoleDesc):
         return {role_id for one in found.memberships for role_id in (one.role_id, one.grantor_id)}
-    roles, acls = {found.owner_id}, [found.acl]
+    roles = {found.owner_id}
+    acls = [found.acl]
     if isinstance(found, TableDesc | ViewDesc):
         acls += [column.acl for column in found.columns]
     if isinstance(found, TableDesc):

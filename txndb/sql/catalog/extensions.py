@@ -79,7 +79,8 @@ def member_qualifier(
 ) -> tuple[str, ...]:
     """Return the schema that a member's name needs in this session, if any. `is_taken` tells by a schema's id whether a
     user's object has that name there."""
-    own, path = extension_schema(context, extension), context.info.search_path
+    own = extension_schema(context, extension)
+    path = context.info.search_path
 
     def hides(name: str) -> bool:
         schema = context.catalog.schema(name, context.info.database_id)
@@ -102,11 +103,9 @@ def type_prefix(context: CatalogContext, oid: int) -> str:
     """Return what must precede the name of a built-in type in this session."""
     if not (extension := type_extension(oid)):
         return ""
-    catalog, here, name = (
-        context.catalog,
-        context.info.database_id,
-        format_type(type_by_oid(oid).element or oid),
-    )
+    catalog = context.catalog
+    here = context.info.database_id
+    name = format_type(type_by_oid(oid).element or oid)
     return member_prefix(
         context, extension, lambda s: catalog.type(here, name, s) or catalog.relation(here, name, s)
     )

@@ -38,7 +38,8 @@ def children_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
 
 def hierarchy_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     """Return the table and its descendants, each once, in breadth-first order."""
-    found, seen = [table], {table.id}
+    found = [table]
+    seen = {table.id}
     for parent in found:
         found += [child for child in children_of(catalog, parent) if child.id not in seen]
         seen.update(parent.child_ids)

@@ -88,7 +88,8 @@ def split_signature(text: str) -> tuple[str, list[str]]:
             SqlState.INVALID_TEXT_REPRESENTATION,
             f"expected a {'right' if '(' in text else 'left'} parenthesis",
         )
-    types, depth = [""], 0
+    types = [""]
+    depth = 0
     for piece in re.findall(r'"[^"]*"|.', found[2], re.DOTALL):
         depth += (piece in ("(", "[")) - (piece in (")", "]"))
         if piece == "," and not depth:
@@ -108,7 +109,8 @@ def by_oid(context: CatalogContext, oid: int) -> Descriptor | None:
 
 def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc | None:
     """Find a user-defined type in the named schema or on the search path."""
-    catalog, info = context.catalog, context.info
+    catalog = context.catalog
+    info = context.info
     for schema in catalog.schemas_named(info.database_id, parts[-2:-1] or info.search_path):
         if stored := catalog.type(info.database_id, parts[-1], schema.id):
             return stored
@@ -187,7 +189,8 @@ class CatalogNames:
 
     def _functions(self, text: str, *, typed: bool) -> list[FunctionDesc]:
         """Find the user-defined functions of a name, which with `typed` is followed by the argument types."""
-        catalog, info = self.context.catalog, self.context.info
+        catalog = self.context.catalog
+        info = self.context.info
         name, types = split_signature(text) if typed else (text, [])
         parts = self._in_this_database(split_name(name))
         schemas = [s.id for one in schemas_for(info, parts) if (s := catalog.schema(one, info.database_id))]
@@ -198,8 +201,10 @@ class CatalogNames:
         return [f for f in found if [argument_oid(catalog, a) for a in f.inputs] == oids]
 
     def _type(self, text: str) -> int:
-        context, written = self.context, parse_type_name(text)
-        parts, array = self._in_this_database(written.parts), int(bool(written.array_dims))
+        context = self.context
+        written = parse_type_name(text)
+        parts = self._in_this_database(written.parts)
+        array = int(bool(written.array_dims))
         *schemas, name = parts
         element = name.removeprefix("_")
         extension = TYPE_EXTENSIONS.get(element)

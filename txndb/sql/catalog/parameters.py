@@ -78,7 +78,8 @@ class Parameter(msgspec.Struct, frozen=True):
         return spellings[text.lower()]
 
     def _parse_number(self, text: str) -> str:
-        found, units = _NUMBER.fullmatch(text), _UNITS[self.unit]
+        found = _NUMBER.fullmatch(text)
+        units = _UNITS[self.unit]
         if found is None or (found[2] and not units):
             raise self.invalid(text)
         digits, unit = found.groups()
@@ -91,7 +92,8 @@ class Parameter(msgspec.Struct, frozen=True):
         if self.type == "integer" and abs(number) > 2**31 - 1:
             raise self.invalid(text, "Value exceeds integer range.")
         number = round(number) if self.type == "integer" else number
-        normal, (low, high) = str(number) if self.type == "integer" else f"{number:g}", self.values
+        normal = str(number) if self.type == "integer" else f"{number:g}"
+        (low, high) = self.values
         if not float(low) <= number <= float(high):
             amount = f"{normal} {self.unit}".rstrip()
             message = f'{amount} is outside the valid range for parameter "{self.name}" ({low} .. {high})'

@@ -36,7 +36,8 @@ class PartitionBounds:
     """The bounds of one table's partitions, which are identified by id."""
 
     def __init__(self, table: TableDesc, children: Sequence[TableDesc]) -> None:
-        self.strategy, self.types = table.strategy, key_types(table)
+        self.strategy = table.strategy
+        self.types = key_types(table)
         self._forms = [sort_key(type_) for type_ in self.types]
         self.default = self._null = 0
         self._spans: list[tuple[Point, Point, int]] = []

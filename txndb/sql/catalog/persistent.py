@@ -79,7 +79,8 @@ class PersistentMap(Mapping[K, V]):
 
     def differing_keys(self, other: PersistentMap[K, V]) -> list[K]:
         """Return, in no particular order, the keys for which the two maps do not hold the same object."""
-        ours, theirs = self._shards, other._shards
+        ours = self._shards
+        theirs = other._shards
         if ours is theirs:
             return []
         found = [key for number in theirs.keys() - ours.keys() for key in theirs[number]]

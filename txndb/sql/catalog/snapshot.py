@@ -123,7 +123,9 @@ class Catalog:
                     groups[key][object_id] = entry
                 if isinstance(found, FunctionDesc):
                     groups[_FUNCTIONS][object_id] = entry
-        self.stamp, self.derived, self.highest_id = object(), {}, max((self.highest_id, *changes))
+        self.stamp = object()
+        self.derived = {}
+        self.highest_id = max((self.highest_id, *changes))
         self.descriptors, self._edges = self.descriptors.updated(changes), self._edges.updated(edges)
         self._named = self._named.updated(
             {key: _merged(self._named.get(key, ()), entries) or None for key, entries in names.items()}
@@ -135,10 +137,17 @@ class Catalog:
     def tracking(self, noted: set[LookupKey] | None) -> Catalog:
         """Return the same catalog, which adds the keys that are looked up in it to `noted`."""
         made = Catalog.__new__(Catalog)
-        made.noted, made.inputs = self.inputs if noted is None else noted, self.inputs
-        made.version, made.stamp, made.derived, made.memo = self.version, self.stamp, self.derived, self.memo
-        made.descriptors, made._edges, made.highest_id = self.descriptors, self._edges, self.highest_id
-        made._named, made._groups = self._named, self._groups
+        made.noted = self.inputs if noted is None else noted
+        made.inputs = self.inputs
+        made.version = self.version
+        made.stamp = self.stamp
+        made.derived = self.derived
+        made.memo = self.memo
+        made.descriptors = self.descriptors
+        made._edges = self._edges
+        made.highest_id = self.highest_id
+        made._named = self._named
+        made._groups = self._groups
         return made
 
     def recording(self, uses: set[LookupKey]) -> Catalog:
@@ -384,14 +393,17 @@ class Catalog:
         """Return the objects that differ from `before`, by id. Parts that the two catalogs share are not read."""
         known: Any = self.derived.get("changes")  # one DDL statement asks a dozen times
         if known is None or known[0] is not before.stamp:
-            old, new = before.descriptors, self.descriptors
+            old = before.descriptors
+            new = self.descriptors
             pairs = [(old.get(key), new.get(key)) for key in sorted(new.differing_keys(old))]
             known = self.derived["changes"] = before.stamp, [(was, now) for was, now in pairs if was != now]
         return list(known[1])
 
     def rebased(self, before: Catalog, after: Catalog) -> Catalog:
         """Given that this catalog is `before` with private changes, return `after` with the same changes."""
-        ours, old, new = self.descriptors, before.descriptors, after.descriptors
+        ours = self.descriptors
+        old = before.descriptors
+        new = after.descriptors
         if ours is old:
             return after
         made = self.tracking(None)

@@ -204,6 +204,7 @@ class IdAllocator:
         if not is_alone or self._next + count > self._end:
             size = count + IDS_IN_ADVANCE * is_alone
             first = await take_block(self._kv, NEXT_ID_KEY, size, FIRST_USER_ID)
-            self._next, self._end = first, first + size
+            self._next = first
+            self._end = first + size
         self._next += count
         return self._next - count

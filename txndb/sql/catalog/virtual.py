@@ -304,7 +304,8 @@ def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
 
     def call(env: Any, *args: Any) -> Any:
         session = env.session
-        tracked, session.catalog = session.catalog, session.catalog.tracking(None)
+        tracked = session.catalog
+        session.catalog = session.catalog.tracking(None)
         try:
             return fn(env, *args)
         finally:

@@ -96,7 +96,8 @@ def count_of(given: Expressions, expr: Expr, least: int) -> str | None:
 
 
 def _frame(given: Expressions, call: WindowCall) -> str:
-    frame, bounds = call.frame, []
+    frame = call.frame
+    bounds = []
     for kind, offset in ((frame.start, frame.first), (frame.end, frame.last)):
         if offset is not None and frame.mode == "RANGE":
             raise ColumnarError("a RANGE frame with an offset is not supported")

@@ -108,7 +108,8 @@ def _sign_change(given: Arguments, call: Call) -> Value:
 def _round(given: Arguments, call: Call) -> Value:
     if call.args[0].type.oid != t.NUMERIC.oid:
         refuse(call)
-    value, scale = given.value(call.args[0]), given.constant(call.args[1]) if call.args[1:] else 0
+    value = given.value(call.args[0])
+    scale = given.constant(call.args[1]) if call.args[1:] else 0
     if scale is not None and not 0 <= scale <= v.QUOTIENT_SCALE:
         refuse(call)
     return _null(given, call) if scale is None else v.rounded(value, scale)
@@ -121,7 +122,8 @@ def _to_numeric(value: Value, call: Call) -> Value:
     precision, scale = numeric_precision_scale(call.type.typmod)
     if not 0 <= scale <= v.QUOTIENT_SCALE:
         refuse(call)
-    value, limit = v.rounded(value, scale), 10**precision
+    value = v.rounded(value, scale)
+    limit = 10**precision
     if value.bound < limit:
         return value
     sql = f"(CASE WHEN abs({value.sql}) >= {v.literal(limit).sql} THEN {FAILS} ELSE {value.sql} END)"
@@ -129,7 +131,8 @@ def _to_numeric(value: Value, call: Call) -> Value:
 
 
 def cast(given: Arguments, call: Call) -> Value:
-    value, target = given.value(call.args[0]), call.type
+    value = given.value(call.args[0])
+    target = call.type
     source = value.type.oid
     is_exact = source in INTEGERS or source == t.NUMERIC.oid
     if call.name.startswith("relabel") and value.type.kind == target.kind:
@@ -165,7 +168,8 @@ def _moment(value: Value, type_: t.SqlType) -> Value:
 
 def _zoned(given: Arguments, value: Value, target: t.SqlType) -> Value:
     """Convert between an instant and the wall-clock time in the session's zone."""
-    zone, is_to_local = given.zone, target.oid == t.TIMESTAMP.oid
+    zone = given.zone
+    is_to_local = target.oid == t.TIMESTAMP.oid
     symbol = "+" if is_to_local else "-"
     if zone.fixed is None:
         return _moment(
@@ -203,7 +207,8 @@ def _calendar_arithmetic(given: Arguments, call: Call) -> Value:
     if second.type.oid != t.INTERVAL.oid:
         a, b = _values(given, call, frozenset((t.DATE.oid, t.INT4.oid)))
         return _moment(v.add(call.name, a, b), t.DATE)._replace(type=call.type)
-    value, span = given.value(first), given.constant(second)
+    value = given.value(first)
+    span = given.constant(second)
     if first.type.oid == t.DATE.oid:
         value = _wall_clock(given, value)
     if span is None:
@@ -221,7 +226,8 @@ def _field_and_local(given: Arguments, call: Call, fields: Sequence[str]) -> tup
     """Return the field that a call names, and its argument as a wall-clock time."""
     if len(call.args) != 2 or call.args[1].type.oid not in _MOMENTS:
         refuse(call)
-    field, local = given.constant(call.args[0]), _wall_clock(given, given.value(call.args[1]))
+    field = given.constant(call.args[0])
+    local = _wall_clock(given, given.value(call.args[1]))
     if field is not None and field.lower() not in fields:
         raise ColumnarError(f"this field of {call.name} is not supported")
     return field and fields[fields.index(field.lower())], _moment(local, t.TIMESTAMP)
@@ -277,10 +283,12 @@ def _short(sql: str) -> str:
 def _like(given: Arguments, call: Call) -> Value:
     if call.args[0].type.oid not in _TEXTS | {t.BPCHAR.oid}:
         refuse(call)
-    text, pattern = given.value(call.args[0]).sql, given.constant(call.args[1])
+    text = given.value(call.args[0]).sql
+    pattern = given.constant(call.args[1])
     if pattern is None:
         return _null(given, call)
-    ignores_case, has_escapes = call.name.endswith("*"), "\\" in pattern
+    ignores_case = call.name.endswith("*")
+    has_escapes = "\\" in pattern
     if (
         not _matches_in_linear_time(pattern)
         or pattern.endswith("\\")
@@ -288,7 +296,8 @@ def _like(given: Arguments, call: Call) -> Value:
     ):
         raise ColumnarError("this pattern is not supported")
     if ignores_case:
-        text, pattern = f"lower({_ascii(text)})", pattern.lower()
+        text = f"lower({_ascii(text)})"
+        pattern = pattern.lower()
     escape = " ESCAPE '\\'" * has_escapes
     return v.boolean(
         f"({text} {'NOT ' * (call.name[0] == '!')}LIKE {given.parameter(pattern, t.TEXT).sql}{escape})"
@@ -299,7 +308,8 @@ def _substring(given: Arguments, call: Call) -> Value:
     """DuckDB counts negative positions from the end, so only constants that are not negative are translated."""
     if call.args[0].type.oid not in _TEXTS or any(arg.type.oid != t.INT4.oid for arg in call.args[1:]):
         refuse(call)
-    text, numbers = given.value(call.args[0]), [given.constant(arg) for arg in call.args[1:]]
+    text = given.value(call.args[0])
+    numbers = [given.constant(arg) for arg in call.args[1:]]
     function = call.name if call.name in ("left", "right") else "substring"
     if None in numbers:
         return _null(given, call)

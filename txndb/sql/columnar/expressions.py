@@ -54,7 +54,9 @@ class Parameters:
 
     def add(self, value: Any, type_: SqlType) -> Value:
         yield_point(5)
-        stored, bound, scale = _duckdb_type(type_), 0, 0
+        stored = _duckdb_type(type_)
+        bound = 0
+        scale = 0
         if value is None:
             return Value(f"CAST(NULL AS {'BIGINT' if stored == 'HUGEINT' else stored})", type_)
         if type_.kind == "decimal":
@@ -63,10 +65,13 @@ class Parameters:
             numerator, denominator = value.as_integer_ratio()
             value = numerator * 10**scale // denominator
         if type_.kind in ("int", "decimal"):
-            bound, stored, value = abs(value), v.integer_type(abs(value)), str(value)
+            bound = abs(value)
+            stored = v.integer_type(abs(value))
+            value = str(value)
         elif type_.kind == "float":
             if math.isfinite(value):
-                bound, scale = math.ceil(abs(value)), value.as_integer_ratio()[1].bit_length()
+                bound = math.ceil(abs(value))
+                scale = value.as_integer_ratio()[1].bit_length()
             value = repr(value)  # DuckDB would take the float NaN for NULL
         name = f"p{len(self.values)}"
         self.values[name] = value
@@ -85,8 +90,11 @@ class Expressions:
         sets: Mapping[int, tuple[Value, str]],
     ) -> None:
         self.zone = zone
-        self.constant, self.parameter = parameters.constant, parameters.add
-        self._columns, self._outer, self._sets = columns, outer, sets
+        self.constant = parameters.constant
+        self.parameter = parameters.add
+        self._columns = columns
+        self._outer = outer
+        self._sets = sets
 
     def value(self, expr: ex.Expr) -> Value:
         if is_constant(expr):
@@ -135,7 +143,8 @@ class Expressions:
             case ex.InList():
                 return self._membership(self.value(expr.arg), list(map(self.value, expr.items)))
             case ex.Quantified() if (expr.name, expr.all) in (("=", False), ("<>", True)):
-                value, element = self.value(expr.left), element_of(expr.array.type)
+                value = self.value(expr.left)
+                element = element_of(expr.array.type)
                 items = self.constant(expr.array)
                 if element is not None and not any(isinstance(item, list) for item in items or ()):
                     members = [self.parameter(item, element) for item in ([None] if items is None else items)]

@@ -97,7 +97,9 @@ class Translator:
         self.tables: dict[int, TableDesc] = {}
         self.columns_read: list[tuple[TableDesc, int]] = []
         """The table of each scan, and how many columns it reads."""
-        self._summaries, self._zone, self._is_distributed = summaries, zone, is_distributed
+        self._summaries = summaries
+        self._zone = zone
+        self._is_distributed = is_distributed
         self._numbers = count(1)
         self._conditions = Conditions()
         self._grouping_depth = 0
@@ -219,10 +221,12 @@ class Translator:
         return self._gathered(self._filtered(rows, early))
 
     def _table(self, node: lo.Scan, read: set[int]) -> Relation:
-        table, alias = node.table, self._name()
+        table = node.table
+        alias = self._name()
         if columnar_option(table) == "off":
             raise ColumnarError(f'the table "{table.name}" has columnar = off')
-        copied, self.tables[table.id] = copied_table(table, 0), table
+        copied = copied_table(table, 0)
+        self.tables[table.id] = table
         pairs = zip(table.columns, node.columns, strict=True)
         values = {
             col.id: self._column(table, copied, column, col, alias) for column, col in pairs if col.id in read
@@ -252,7 +256,8 @@ class Translator:
             return value._replace(bound=1 << summary.bits - 1)
         if col.type.kind != "decimal" or lowest == scale:
             return value
-        own, wide = f"{alias}.s{column.position}", v.integer_type(max(value.bound, 10 ** (scale - lowest)))
+        own = f"{alias}.s{column.position}"
+        wide = v.integer_type(max(value.bound, 10 ** (scale - lowest)))
         factors = " ".join(
             f"WHEN {one} THEN {v.literal(10 ** (scale - one)).sql}" for one in range(lowest, scale + 1)
         )
@@ -285,7 +290,8 @@ class Translator:
 
     def _limit(self, node: lo.Limit) -> Relation:
         rows = self._local(node.input)
-        given, tail = self._over(), rows.order_by
+        given = self._over()
+        tail = rows.order_by
         for word, bound in (("LIMIT", node.limit), ("OFFSET", node.offset)):
             if bound is not None and (number := count_of(given, bound, 0)) is not None:
                 tail += f" {word} {number}"
@@ -312,7 +318,8 @@ class Translator:
                 "sum" if function == "count" else function,
             )
 
-        values, any_one = calls(accumulate), accumulate(False)
+        values = calls(accumulate)
+        any_one = accumulate(False)
         names = [inputs.define(key.key) for key in keys.values()]
         for (column, key), name in zip(keys.items(), names, strict=True):
             sql = define(name, "") if key.key == key.sql else any_one("min", key.sql)
@@ -332,10 +339,8 @@ class Translator:
         rows = self._input(node)
         if any(call.distinct for call in node.aggregates):
             rows = self._gathered(rows)
-        given, made = (
-            self._over(rows),
-            list(zip(node.columns[len(node.keys) :], node.aggregates, strict=True)),
-        )
+        given = self._over(rows)
+        made = list(zip(node.columns[len(node.keys) :], node.aggregates, strict=True))
         return self._grouped(
             rows,
             {column.id: given.value(key) for column, key in zip(node.columns, node.keys, strict=False)},
@@ -360,10 +365,12 @@ class Translator:
         )
 
     def _window(self, node: lo.Window) -> Relation:
-        rows, first = self._local(node.input), node.calls[0]
+        rows = self._local(node.input)
+        first = node.calls[0]
         if rows.order and not isinstance(node.input, lo.Window) and not first.order:
             raise ColumnarError("a window that relies on the order of its input is not supported")
-        given, select = self._over(rows), SelectList(self._column_name)
+        given = self._over(rows)
+        select = SelectList(self._column_name)
         partition = [given.value(key) for key in first.partition]
         rows = rows._replace(
             order=tuple(sort_item(given.value(key), *direction) for key, *direction in first.order)
@@ -380,11 +387,13 @@ class Translator:
     # --- operators with two inputs
 
     def _join(self, node: lo.Join) -> Relation:
-        left, right = self._local(node.left), self._local(node.right)
+        left = self._local(node.left)
+        right = self._local(node.right)
         if node.kind == "RIGHT":
             left, right = right, left
         if node.kind != "INNER":
-            left, right = self._closed(left) if node.kind == "FULL" else left, self._closed(right)
+            left = self._closed(left) if node.kind == "FULL" else left
+            right = self._closed(right)
         conditions = self._conditions.translate(
             self._over(left, right), node.conditions, left=left.values, is_inner=node.kind == "INNER"
         )
@@ -393,7 +402,8 @@ class Translator:
         if node.kind == "INNER":
             conditions = (*left.conditions, *right.conditions, *conditions)
             return Relation(f"({left.source} CROSS JOIN {right.source})", values, conditions, order)
-        kind, condition = node.kind.replace("RIGHT", "LEFT"), " AND ".join(conditions) or "true"
+        kind = node.kind.replace("RIGHT", "LEFT")
+        condition = " AND ".join(conditions) or "true"
         return Relation(
             f"({left.source} {kind} JOIN {right.source} ON {condition})", values, left.conditions, order
         )
@@ -447,7 +457,8 @@ class Translator:
             assert rows is not None
             self._outer[index] = self._over(rows).value(column)
             self._correlated.add(index)
-        inner, made = self._local(node.subplan), node.columns[-1].id
+        inner = self._local(node.subplan)
+        made = node.columns[-1].id
         self._correlated.difference_update(index for _, index in node.outer)
         if node.kind == "exists":
             value = v.boolean(f"EXISTS (SELECT 1 FROM {inner.from_where})")

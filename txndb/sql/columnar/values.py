@@ -179,7 +179,8 @@ def divide(a: Value, b: Value) -> Value:
     weight = f"(({_magnitude('o.a', a.scale)} - {_magnitude('o.b', b.scale)} + 99999999) // 10000 - 10000)"
     scale = f"greatest(16 - 4 * {weight}, o.s)"
     shift = f"q.s + {b.scale - a.scale}"
-    dividend, divisor = f"q.a * {power_of_ten(shift)}", f"q.b * {power_of_ten(f'-({shift})')}"
+    dividend = f"q.a * {power_of_ten(shift)}"
+    divisor = f"q.b * {power_of_ten(f'-({shift})')}"
     quotient = f"(2 * {dividend} + sign(q.a) * abs({divisor})) // (2 * {divisor})"
     body = (
         f"CASE WHEN q.b = 0 THEN {FAILS} WHEN q.a = 0 THEN 0 * q.b WHEN q.s > {held} AND q.a + q.b IS NOT NULL "

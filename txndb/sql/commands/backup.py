@@ -103,7 +103,8 @@ def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
 
 def _row(backup: Manifest) -> tuple[Any, ...]:
     times = (physical_us(Timestamp(at)) - UNIX_EPOCH_US for at in (backup.since, backup.at))
-    kind, size = "incremental" if backup.base else "full", sum(file.size for file in backup.files)
+    kind = "incremental" if backup.base else "full"
+    size = sum(file.size for file in backup.files)
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
 
 
@@ -148,12 +149,14 @@ def describe(node: BackupStatement, archive: Archive, backup_time: str = "") -> 
 
 
 def _target_names(session: Session, node: BackupStatement) -> TargetNames:
-    info, names = session.context.info, tuple(TargetName(name.parts, name.pos) for name in node.names)
+    info = session.context.info
+    names = tuple(TargetName(name.parts, name.pos) for name in node.names)
     return TargetNames(node.kind, names, info.database, info.search_path)
 
 
 async def backup_details(session: Session, node: BackupStatement, archive: Archive) -> BackupDetails:
-    options, function = dict(node.options), archive.keyring.function
+    options = dict(node.options)
+    function = archive.keyring.function
     derivation = Derivation(function, session.services.admin.cluster_name) if function else None
     return BackupDetails(
         location=archive.location.address,
@@ -170,7 +173,8 @@ async def _restore(
 ) -> list[Manifest] | int:
     require_writable(session, "RESTORE")
     at = as_of_timestamp(session.services, session.env, node.as_of, params) if node.as_of else None
-    last, options = await find_covering_backup(archive, at), dict(node.options)
+    last = await find_covering_backup(archive, at)
+    options = dict(node.options)
     if last.cluster_version > session.services.kv.version_in_use:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f"the backup needs cluster version {last.cluster_version}"

@@ -69,7 +69,8 @@ class BackupDetails(LocationDetails, kw_only=True):
 async def latest_backup(services: SqlServices, archive: Archive, details: BackupDetails) -> Manifest | None:
     """Return the latest backup that is intact, after checking that this cluster may write the next one."""
     names = await (archive.require_names() if details.is_incremental else archive.names())
-    cluster, address = services.admin.cluster_name, archive.location.address
+    cluster = services.admin.cluster_name
+    address = archive.location.address
     async for last in archive.intact(names[::-1]):
         if last.cluster != cluster and (details.is_incremental or not details.allow_other_cluster):
             raise sql_error(
@@ -96,7 +97,8 @@ def check_same_target(archive: Archive, last: Manifest | None, target: TargetNam
 async def _make_plan(
     services: SqlServices, archive: Archive, details: BackupDetails, last: Manifest | None
 ) -> BackupPlan:
-    kv, base = services.kv, last if details.is_incremental else None
+    kv = services.kv
+    base = last if details.is_incremental else None
     with reading(services, None) as block:
         known = (await block.current_catalog()).descriptors.values()
     with suppress(DiskFullError):  # the restored sequences then have a gap
@@ -134,7 +136,8 @@ async def start_backup(
     plan = details.plan = await _make_plan(
         services, archive, details, await latest_backup(services, archive, details)
     )
-    backup, is_stored = plan.manifest, False
+    backup = plan.manifest
+    is_stored = False
 
     async def create(txn: Txn) -> None:
         nonlocal is_stored
@@ -189,11 +192,10 @@ async def _plan_scheduled(
     services: SqlServices, archive: Archive, details: BackupDetails, claim: Claim
 ) -> None:
     """Plan the backup of a schedule. It is a full one if that is due, or if there is no base to build on."""
-    schedule, now_us = (
-        await read_schedule(services.kv.snapshot(), claim.record.schedule_id),
-        services.wall_us(),
-    )
-    may_be_incremental, details.is_incremental = details.is_incremental, False
+    schedule = await read_schedule(services.kv.snapshot(), claim.record.schedule_id)
+    now_us = services.wall_us()
+    may_be_incremental = details.is_incremental
+    details.is_incremental = False
     last = await latest_backup(services, archive, details)
     if may_be_incremental and schedule and last and await archive.is_restorable(last):
         full_us, last_us = (physical_us(Timestamp(one.at)) for one in ((await archive.chain(last))[0], last))
@@ -253,7 +255,9 @@ class _BackupRun:
         self._holds = ProtectedTimestamps(session.services.kv, archive.location.address)
 
     async def run(self) -> Manifest:
-        services, backup, claim = self._session.services, self._plan.manifest, self._claim
+        services = self._session.services
+        backup = self._plan.manifest
+        claim = self._claim
         at = Timestamp(backup.at)
         hold = ProtectedTimestamp(at, self._plan.spared)
         writer = BackupWriter(self._archive, backup, claim.run if claim else 1, services.random_bytes)

@@ -23,7 +23,8 @@ async def run_routine(
     if block is not None:
         await session.runner.materialize(block)
         return await _run(session, node, source, params, block, may_commit=False)
-    transactions, call_stack = session.transactions, cast(Routines, session.env.routines).call_stack
+    transactions = session.transactions
+    call_stack = cast(Routines, session.env.routines).call_stack
     commits = call_stack.commits
 
     async def attempt(own: Block) -> Result:

@@ -19,7 +19,8 @@ async def configure_zone(
 ) -> Result:
     """ALTER TABLE or ALTER RANGE DEFAULT … CONFIGURE ZONE."""
     _before_change(session, block, "CONFIGURE ZONE")
-    options, table_id = dict(node.options), 0
+    options = dict(node.options)
+    table_id = 0
     if len(options) < len(node.options):
         raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=node.pos)
     if node.table is not None:

@@ -101,11 +101,15 @@ async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any] = ()
 ) -> DdlOutcome:
     context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
-    c, fired = await context(), None
+    c = await context()
+    fired = None
     if source.variables is not None and isinstance(node, ast.CreateTableAs):
-        c.variables, c.param_types, c.x.params = source.variables, source.param_types, params
+        c.variables = source.variables
+        c.param_types = source.param_types
+        c.x.params = params
     if c.catalog.has_functions and isinstance(node, ast.Truncate):
-        fired, c = await before_truncate(c, node), await context()
+        fired = await before_truncate(c, node)
+        c = await context()
     outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
     for severity, code, message in outcome.notices:
         session.notice(severity, code, message)

@@ -82,7 +82,8 @@ class _Explainer(Destination[None]):
     def __init__(self, session: Session, options: Options) -> None:
         self.executes = options.analyze
         self.times_us: dict[str, int] = {}
-        self._options, self._now_us = options, session.services.wall_us
+        self._options = options
+        self._now_us = session.services.wall_us
         self._is_generic = session.context.info.planner_settings.plan_cache_mode == "force_generic_plan"
         self._began_us = self._now_us()
 
@@ -99,9 +100,11 @@ class _Explainer(Destination[None]):
             partial(Instrumentation, x.catalog.tracking(None), chosen.plan, self._now_us)
         )
         # Describe first, so that nothing can fail after the statement has had its effects.
-        root, plan = measured.plan.root, measured.plan
+        root = measured.plan.root
+        plan = measured.plan
         roots = (root.columnar, root.on_rows) if isinstance(root, ColumnarChoice) else (root,)
-        trees, began_us = [await self._described(replace(plan, root=one), x) for one in roots], self._now_us()
+        trees = [await self._described(replace(plan, root=one), x) for one in roots]
+        began_us = self._now_us()
         await measured.run(x)
         self.times_us["Execution Time"] = max(0, self._now_us() - began_us)
         outcome = x.work.columnar if isinstance(root, ColumnarChoice) else plan.why_rows
@@ -117,7 +120,8 @@ class _Explainer(Destination[None]):
                 await chosen.operator.translate(x, counts=False)
                 shown, outcome = root.columnar, []
             except ColumnarError as error:
-                shown, outcome = root.on_rows, error.message
+                shown = root.on_rows
+                outcome = error.message
         return _with_outcome(await self._described(replace(chosen.plan, root=shown), x), root, outcome)
 
     async def _described(self, plan: Plan, x: ExecContext) -> Node:
@@ -179,7 +183,8 @@ async def _explained(
 
 def _changed_settings(session: Session) -> dict[str, str]:
     """Return the settings that affect planning, and differ from their built-in defaults."""
-    settings, read = session.context.settings, {"search_path": session.context.settings.get("search_path")}
+    settings = session.context.settings
+    read = {"search_path": session.context.settings.get("search_path")}
     planner_settings(lambda name: read.setdefault(name, settings.get(name)))
     return {name: settings.show(name) for name in sorted(read) if read[name] != SETTINGS[name].default}
 

@@ -76,13 +76,16 @@ def showing_progress(session: Session, claim: Claim, progress: CopyProgress) -> 
     """Show the progress of a backup or restore in its session and in its job's record."""
 
     def report() -> tuple[float | None, str]:
-        done, total = progress.parts_done, progress.parts_total
+        done = progress.parts_done
+        total = progress.parts_total
         if progress.bytes_total:
-            done, total = progress.bytes_done, progress.bytes_total
+            done = progress.bytes_done
+            total = progress.bytes_total
         fraction = min(1.0, done / total) if total else claim.record.fraction or 0.0
         return fraction, f"{progress.phase}, {progress.bytes_done} bytes done"
 
-    claim.progress, session.context.info.copying = report, progress
+    claim.progress = report
+    session.context.info.copying = progress
     try:
         yield
     finally:
@@ -94,13 +97,15 @@ def has_jobs(services: SqlServices) -> bool:
 
 
 def owner_of(session: Session) -> JobOwner:
-    info, search_path = session.context.info, session.context.settings.get("search_path")
+    info = session.context.info
+    search_path = session.context.settings.get("search_path")
     return JobOwner(info.role_id, info.user, info.database_id, search_path, session.services.host.node)
 
 
 async def new_record(services: SqlServices, kind: JobType, description: str, owner: JobOwner) -> JobRecord:
     """Return the record of a job that is yet to be stored."""
-    job_id, now_us = await allocate_id(services.kv), services.wall_us()
+    job_id = await allocate_id(services.kv)
+    now_us = services.wall_us()
     return JobRecord(
         id=job_id,
         type=kind,
@@ -122,7 +127,8 @@ async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
     try:
         yield
     except asyncio.CancelledError:
-        reason, services = session.guard.cancel_reason(), session.services
+        reason = session.guard.cancel_reason()
+        services = session.services
         if reason is None:
             services.host.spawn(claim.release(), f"release of job {claim.id}")
             raise

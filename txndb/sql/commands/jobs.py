@@ -68,7 +68,8 @@ async def _find_job(session: Session, job_id: int) -> JobRecord:
 
 
 async def show_jobs(session: Session, node: ShowJobs, _s: Source, _p: Any, block: Block | None) -> Result:
-    services, may = session.services, await _checker(session, block)
+    services = session.services
+    may = await _checker(session, block)
     if node.job_id is None:
         jobs = [
             job for job in await read_jobs(services.kv.snapshot(), services.wall_us()) if _may_see(may, job)
@@ -85,9 +86,12 @@ async def show_jobs(session: Session, node: ShowJobs, _s: Source, _p: Any, block
 async def control_job(
     session: Session, node: ControlJob, source: Source, _p: Any, _b: Block | None
 ) -> Result:
-    services, tag, status = session.services, f"{node.verb} JOB", _STATUS_AFTER[node.verb]
+    services = session.services
+    tag = f"{node.verb} JOB"
+    status = _STATUS_AFTER[node.verb]
     require_writable(session, tag)
-    job, may = await _find_job(session, node.job_id), await _checker(session, None)
+    job = await _find_job(session, node.job_id)
+    may = await _checker(session, None)
     if job.type is not JobType.SCHEMA_CHANGE:
         may.must_be_superuser("control a backup or a restore")
     if not may.acts_for(job.owner.role_id):

@@ -83,7 +83,8 @@ async def start_restore(
     detached: bool,
 ) -> list[Manifest] | int:
     """Run a restore and return the backups that it has read. If it is detached, return its job's id at once."""
-    services, chain = session.services, await archive.chain(last)
+    services = session.services
+    chain = await archive.chain(last)
     restoring = await _open(session, archive, chain, details)
     if not has_jobs(services):
         await session.transactions.autocommit(restoring.run_in_one_transaction)
@@ -139,7 +140,9 @@ class _RestoreRun:
         self._target = target
 
     def select(self, here: Catalog) -> Selection:
-        details, source, selection = self._details, self._source, Selection(self._source, here)
+        details = self._details
+        source = self._source
+        selection = Selection(self._source, here)
         if details.target.kind == "TABLE" or (details.target.kind == "CLUSTER" and self._target.tables):
             _select_tables(selection, details, _tables(details, source, self._target), source, here)
         else:
@@ -180,7 +183,8 @@ class _RestoreRun:
             await self._session.transactions.autocommit(finish)
 
     async def _ingest(self, claim: Claim, pages: list[Writes]) -> None:
-        at, txn = await claim.fenced_timestamp(), self._kv.begin()
+        at = await claim.fenced_timestamp()
+        txn = self._kv.begin()
         try:
             await gather([txn.ingest(writes, at) for writes in pages])
         finally:
@@ -232,7 +236,8 @@ def _tables(details: RestoreDetails, source: Catalog, target: BackupTarget) -> l
         return _with_children(
             source, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
         )
-    databases, found = source.databases(), []
+    databases = source.databases()
+    found = []
     copied = copied_tables(target, source.descriptors.values())
     for name in details.target.names:
         table = details.target.find_table(source, name, databases[0].name if len(databases) == 1 else "")

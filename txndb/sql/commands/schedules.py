@@ -85,10 +85,12 @@ def _retention_us(text: str) -> int:
 
 
 async def create_schedule(session: Session, node: CreateSchedule, _s: Source, _p: Any, _b: Any) -> Result:
-    services, options = session.services, _check_options(node)
+    services = session.services
+    options = _check_options(node)
     require_jobs(session, "CREATE SCHEDULE")
     require_writable(session, "CREATE SCHEDULE")
-    archive, now_us = await open_archive(session, node.backup), services.wall_us()
+    archive = await open_archive(session, node.backup)
+    now_us = services.wall_us()
     schedule = Schedule(
         id=0,
         label=node.label,
@@ -160,7 +162,8 @@ async def show_schedules(session: Session, _n: ShowSchedules, _s: Source, _p: An
 
 async def control_schedule(session: Session, node: ControlSchedule, _s: Source, _p: Any, _b: Any) -> Result:
     """Run DROP, PAUSE or RESUME SCHEDULE. A job that is running goes on."""
-    services, tag = session.services, f"{node.verb} SCHEDULE"
+    services = session.services
+    tag = f"{node.verb} SCHEDULE"
     require_writable(session, tag)
 
     async def change(txn: Txn) -> bool:
@@ -189,7 +192,8 @@ async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
     """Create a schedule's job if it is due. The same transaction sets the next time, so one node succeeds (rule J9)."""
 
     async def start(txn: Txn) -> None:
-        schedule, now_us = await read_schedule(txn, schedule_id), services.wall_us()
+        schedule = await read_schedule(txn, schedule_id)
+        now_us = services.wall_us()
         if schedule is None or not schedule.is_due(now_us):
             return
         last = await read_job(txn, schedule.last_job_id)
@@ -198,7 +202,8 @@ async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
         record = await new_record(services, JobType.BACKUP, schedule.command, schedule.owner)
         details = msgspec.msgpack.decode(schedule.details, type=BackupDetails)
         details.is_incremental = last is not None and last.status is not Status.FAILED
-        record.schedule_id, schedule.last_job_id = schedule.id, record.id
+        record.schedule_id = schedule.id
+        schedule.last_job_id = record.id
         schedule.next_run_us = schedule.next_run_after(now_us)
         store_job(txn, record, details)
         put_schedule(txn, schedule)

@@ -36,7 +36,8 @@ async def vacuum(
     session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Any, block: Block | None
 ) -> Result:
     """Run VACUUM or ANALYZE."""
-    services, is_vacuum = session.services, isinstance(node, ast.Vacuum)
+    services = session.services
+    is_vacuum = isinstance(node, ast.Vacuum)
     tag = "VACUUM" if is_vacuum else "ANALYZE"
     check_options(tag, node.options, _VACUUM_OPTIONS if is_vacuum else _ANALYZE_OPTIONS)
     switches = {option.name: boolean(option.value or "on") for option in node.options}
@@ -81,7 +82,8 @@ def _targets(
             found += [
                 (one, target.columns) for one in (hierarchy_of(catalog, table) if table.strategy else [table])
             ]
-    may, allowed = info.acl_checker(catalog), []
+    may = info.acl_checker(catalog)
+    allowed = []
     for table, names in found:
         if may.owns(table) or may.acts_for(DATABASE_OWNER_ID):
             _check_columns(table, names)
@@ -122,7 +124,8 @@ async def _analyze(
     session: Session, writer: Block | None, named: TableDesc, names: Sequence[str], verbose: bool
 ) -> None:
     """Analyze a table. The result of a transaction that has written is stored only if that `writer` commits."""
-    services, statistics = session.services, session.services.statistics
+    services = session.services
+    statistics = session.services.statistics
     if writer is not None and writer.txn is not None:
         source = Reading(writer.txn.unlocked_view(), await writer.tracking_catalog(), services.wall_us())
     else:

@@ -35,7 +35,8 @@ _HINTS: Final = words(
 
 async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
     c.needs("aggregates", node.pos)
-    name, said = node.signature.name, {option.name: option.value for option in node.options}
+    name = node.signature.name
+    said = {option.name: option.value for option in node.options}
     for option in node.options:
         if option.name not in (*_OPTIONS, *_HINTS):
             raise FeatureNotSupportedError(
@@ -87,7 +88,8 @@ def _computation(
     """Resolve the transition and final functions. Return the aggregate's descriptor and its result type oid."""
     oids = [state_oid, *(one.type_oid for one in arguments)]
     cols = [Col(_example(oid), -at) for at, oid in enumerate(oids)]
-    start, extra = said.get("initcond"), "finalfunc_extra" in said
+    start = said.get("initcond")
+    extra = "finalfunc_extra" in said
     step, call = _callee(c, _named(said, "sfunc"), cols)
     if call.type.oid != cols[0].type.oid:
         raise sql_error(

@@ -104,7 +104,8 @@ def _turn(action: ast.AlterAction) -> int:
 
 async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     """Change an index's name or options. Return False if the name is a table's, which both statements accept."""
-    name, found = node.table, c.index(node.table)
+    name = node.table
+    found = c.index(node.table)
     if found is None:
         if node.kind == "TABLE" or isinstance(c.relation(name), TableDesc):
             if node.kind == "INDEX" and not isinstance(node.actions[0], ast.RenameTable):

@@ -29,7 +29,8 @@ async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -
 
 
 async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetColumnProperty) -> TableDesc:
-    column, value = column_of(table, action.column), action.value
+    column = column_of(table, action.column)
+    value = action.value
     if isinstance(value, int):
         if value < -1:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"statistics target {value} is too low")

@@ -40,7 +40,8 @@ def check_view_options(c: DdlContext, view: ViewDesc) -> None:
 
 async def alter_view(c: DdlContext, node: AlterView) -> str:
     """Run ALTER [MATERIALIZED] VIEW."""
-    found, action = find_object(c, node.kind, node.name, if_exists=node.if_exists), node.action
+    found = find_object(c, node.kind, node.name, if_exists=node.if_exists)
+    action = node.action
     if isinstance(found, ViewDesc):
         c.apply([_altered(c, found, action)])
     elif found is not None:

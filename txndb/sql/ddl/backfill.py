@@ -110,7 +110,9 @@ class IndexWriter:
             for index in self._indexes:
                 start = index_prefix(*index)
                 self.owned = self.owned and await self.txn.prepare_ingest(start, prefix_end(start))
-        pending, self.pending, self.pending_bytes = self.pending, [], 0
+        pending = self.pending
+        self.pending = []
+        self.pending_bytes = 0
         if self.owned:
             await self._written()
             self._writing = asyncio.create_task(self._ingest(pending))
@@ -146,7 +148,8 @@ class IndexWriter:
 
     def abandon(self) -> None:
         """Stop sending entries, because the statement has failed."""
-        writing, self._writing = self._writing, None
+        writing = self._writing
+        self._writing = None
         if writing is not None and not writing.cancel() and not writing.cancelled():
             writing.exception()  # discard it: the statement's own error is reported
 
@@ -204,7 +207,8 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
 
 def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
     """Return the keys that a deferrable unique constraint compares. A row with a distinct NULL uses its full key."""
-    nulls, columns = entries.nulls_distinct, entries.columns
+    nulls = entries.nulls_distinct
+    columns = entries.columns
     return [
         entries.full_key(row) if nulls and None in [row[p] for p in columns] else entries.unique_key(row)
         for row in rows
@@ -216,7 +220,9 @@ async def each_row(
 ) -> None:
     """Call `await fn(rows)` for every batch of rows, including the transaction's own writes. The span stays locked, so
     that no row can be inserted without its index entry (rule D7). A given `view` is read instead."""
-    start, end, view = codec.primary.start, codec.primary.end, view or c.txn
+    start = codec.primary.start
+    end = codec.primary.end
+    view = view or c.txn
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
     if pages is None or not view.can_push_down(start, end):
         async for batch in view.scan(start, end):
@@ -286,7 +292,8 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
     index = without_key_version(index)  # It may be a copy of a partitioned table's index.
     table = replace(table, indexes=(index,))
     codec = TableCodec(table)
-    entries, complete = NewEntries(codec, codec.secondary), computing_virtual(c, table, [index])
+    entries = NewEntries(codec, codec.secondary)
+    complete = computing_virtual(c, table, [index])
 
     async def fill(rows: list[Row]) -> None:
         for at in range(0, len(rows), PAGE_ROWS):
@@ -304,9 +311,11 @@ async def rewrite_table(
     The indexes of `old` become garbage."""
     # An invalid index stays empty, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
-    source, target = TableCodec(old), TableCodec(replace(new, indexes=finished))
+    source = TableCodec(old)
+    target = TableCodec(replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
-    entries, complete = NewEntries(target, indexes), computing(c, new, bind_index_columns(c, new, finished))
+    entries = NewEntries(target, indexes)
+    complete = computing(c, new, bind_index_columns(c, new, finished))
 
     async def fill(rows: list[Row]) -> None:
         if change is not None:

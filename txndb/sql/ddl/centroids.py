@@ -53,10 +53,8 @@ async def _sample(
     c: DdlContext, table: TableDesc, index: IndexDesc, most: int, locking: bool
 ) -> tuple[int, list[bytes]]:
     """Return the number of vectors, and up to `most` distinct ones: those with the least checksums, in that order."""
-    codec, complete = (
-        TableCodec(replace(table, indexes=())),
-        computing_virtual(c, replace(table, indexes=(index,)), [index]),
-    )
+    codec = TableCodec(replace(table, indexes=()))
+    complete = computing_virtual(c, replace(table, indexes=(index,)), [index])
     sample: dict[int, bytes] = {}
     count = 0
 
@@ -85,14 +83,16 @@ async def _k_means(points: Array, count: int, angular: bool) -> Array:
     centroids = points[:count].astype(float)
     for _ in range(ROUNDS):
         centroids = _unit(centroids) if angular else centroids
-        sums, sizes = np.zeros_like(centroids), np.zeros(count)
+        sums = np.zeros_like(centroids)
+        sizes = np.zeros(count)
         squares = (centroids * centroids).sum(axis=1)
         for at in range(0, len(points), ROWS_AT_ONCE):
             part = points[at : at + ROWS_AT_ONCE].astype(float)
             part = _unit(part) if angular else part
             nearest = (squares - 2 * (part @ centroids.T)).argmin(axis=1)
             members = (nearest == np.arange(count)[:, None]).astype(float)
-            sums, sizes = sums + members @ part, sizes + members.sum(axis=1)
+            sums = sums + members @ part
+            sizes = sizes + members.sum(axis=1)
             await asyncio.sleep(0)
         centroids[sizes > 0] = sums[sizes > 0] / sizes[sizes > 0, None]
     return _unit(centroids) if angular else centroids

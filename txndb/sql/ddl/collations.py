@@ -30,13 +30,15 @@ _OPTIONS: Final = frozenset(("locale", "lc_collate", "lc_ctype", "provider", "de
 async def create_collation(c: DdlContext, node: CreateCollation) -> str:
     c.needs("collations", node.pos, Since.COLLATIONS)
     must_be_here(c.info, node.name)
-    schema_id, name = target_schema_id(c.catalog, c.info, node.name), node.name.name
+    schema_id = target_schema_id(c.catalog, c.info, node.name)
+    name = node.name.name
     if node.source is None:
         locale, deterministic = _defined(node)
     elif (source := find_collation(c.statement(), node.source)).name == DEFAULT.name:
         raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, 'collation "default" cannot be copied')
     else:
-        locale, deterministic = source.locale, source.deterministic
+        locale = source.locale
+        deterministic = source.deterministic
     if c.catalog.collation(c.info.database_id, name, schema_id) is not None:
         c.duplicate(SqlState.DUPLICATE_OBJECT, f'collation "{name}"', node.if_not_exists)
     else:
@@ -48,10 +50,8 @@ async def create_collation(c: DdlContext, node: CreateCollation) -> str:
 def _defined(node: CreateCollation) -> tuple[str, bool]:
     """Return the ICU locale that the options ask for, and whether the collation is deterministic."""
     given = given_options(node.options, _OPTIONS)
-    provider, deterministic = (
-        given.get("provider", "libc").lower(),
-        boolean(given.get("deterministic", "true")),
-    )
+    provider = given.get("provider", "libc").lower()
+    deterministic = boolean(given.get("deterministic", "true"))
     if provider not in ("icu", "libc"):
         raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, f"unrecognized collation provider: {provider}")
     if deterministic is None:
@@ -103,7 +103,8 @@ def named_collation(
     """Resolve the COLLATE clause of a definition, if there is one."""
     if name is None:
         return None
-    type_, position = type_by_oid(type_oid), name.pos * located
+    type_ = type_by_oid(type_oid)
+    position = name.pos * located
     found = find_collation(c.statement(), name, position)
     if not type_.is_collatable:
         raise sql_error(
@@ -121,7 +122,8 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
             SqlState.INDETERMINATE_COLLATION,
             f'no collation was derived for column "{desc.name}" with collatable type {type_}',
         )
-    default, domain = c.catalog.default_collation(c.info.database_id), c.catalog.by_id(desc.domain_id)
+    default = c.catalog.default_collation(c.info.database_id)
+    domain = c.catalog.by_id(desc.domain_id)
     if collation is None and isinstance(domain, TypeDesc):
         collation = domain.collation
     elif collation is None and type_.is_collatable and type_.oid != NAME.oid:

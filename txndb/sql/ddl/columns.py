@@ -90,7 +90,8 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     source = next((g.expr for g in definition.constraints if isinstance(g, ast.Generated) and g.expr), None)
     default: Expr | None
     if source is not None:
-        default, each = bind_generated(c.statement(), table, column, source), True
+        default = bind_generated(c.statement(), table, column, source)
+        each = True
         column = replace(column, generated=define_generated(c.statement(), table, column, source))
     else:
         if isinstance(column.default, Draft):
@@ -221,7 +222,8 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
 def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
     """Bind the expression that computes the column's new value from the old row."""
     binder = row_binder(c.statement(), table, "transform expressions")
-    what, hint = f'column "{new.name}"', "You might need to add an explicit cast."
+    what = f'column "{new.name}"'
+    hint = "You might need to add an explicit cast."
     if action.using is not None:
         return _cast(binder.st, binder.bind(action.using), new, f"result of USING clause for {what}", hint)
     hint = f'You might need to specify "USING {new.name}::{type_display(column_type(new))}".'
@@ -284,7 +286,8 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
 def _retype_index_columns(c: DdlContext, table: TableDesc) -> TableDesc:
     """Give the hidden columns of indexes the types that their expressions have now."""
     for at, value in bind_index_columns(c, table, table.indexes).items():
-        oid, typmod = value.type.oid, value.type.typmod
+        oid = value.type.oid
+        typmod = value.type.typmod
         fields = stored_fields(c.catalog, oid)
         column = replace(table.column_at(at), type_oid=oid, typmod=typmod, fields=fields)
         table = with_column(table, with_collation(c, column, value.type.collation))

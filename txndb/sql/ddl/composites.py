@@ -25,7 +25,9 @@ from txndb.sqlstate import SqlState
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     c.needs("types", node.pos)
-    name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name)
+    name = node.name.name
+    here = c.info.database_id
+    schema_id = await schema_for(c, node.name)
     if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists')
     made = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, composite=True))
@@ -137,7 +139,8 @@ def _refresh(c: DdlContext, table: TableDesc) -> None:
     c.check_no_pending_checks(table, "ALTER TABLE")
     keyed = {position for index in table.all_indexes for position in index.columns}
     for old, new in zip(table.columns, columns, strict=True):
-        was, now = _shape(old), _shape(new)
+        was = _shape(old)
+        now = _shape(new)
         if was != now and (
             old.position in keyed or any(now.get(path, was[path]) != was[path] for path in was)
         ):

@@ -48,7 +48,8 @@ class IndexBackfill:
 
     async def step(self, c: DdlContext, rows_max: int) -> tuple[int, bool]:
         """Index the next batch of rows. Return the number of rows indexed so far, and whether the scan is done."""
-        primary, txn = self._codec.primary, c.txn
+        primary = self._codec.primary
+        txn = c.txn
         (stored,) = await txn.get([self._place_key], Lock.EXCLUSIVE)
         place = msgspec.msgpack.decode(stored, type=BackfillCheckpoint) if stored else BackfillCheckpoint(b"")
         if not place.key.startswith(primary.prefix):  # first step, or the table was rewritten
@@ -81,7 +82,8 @@ class IndexBackfill:
         """Check, after the last step, that every row has its entry."""
         if not self._index.unique:
             return True
-        codec, index = self._codec, self._codec.secondary[0]
+        codec = self._codec
+        index = self._codec.secondary[0]
         lacking = 0
         # Each row of the index has its values, even if another row has deleted its entry.
         if codec.index_values:

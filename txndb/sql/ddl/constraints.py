@@ -137,7 +137,8 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     indexes = table.indexes
     if node.using_index is not None:
         given = _given_index(c, table, node)
-        positions, name = given.columns, given.name
+        positions = given.columns
+        name = given.name
         indexes = tuple(index for index in indexes if index.id != given.id)
     else:
         positions = _key_positions(table, node)

@@ -141,7 +141,8 @@ class DdlContext:
     @contextmanager
     def maintaining(self, table: TableDesc) -> Iterator[None]:
         """Run functions as the table's owner, while names still resolve as they do for the current user."""
-        shared, self.info = self.info, replace(self.info)
+        shared = self.info
+        self.info = replace(self.info)
         try:
             with routines_of(self.env).call_stack.maintaining(self.catalog, table.owner_id):
                 yield

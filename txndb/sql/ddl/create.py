@@ -131,7 +131,8 @@ def refuse_constraint_name(table: TableDesc, name: str) -> None:
 def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
     """Shorten the longer of the table's name and the columns' names until the name fits, as PostgreSQL does."""
     for number in count():
-        tail, heads = f"{suffix}{number or ''}", [parts[0].encode(), "_".join(parts[1:]).encode()]
+        tail = f"{suffix}{number or ''}"
+        heads = [parts[0].encode(), "_".join(parts[1:]).encode()]
         while sum(len(head) + 1 for head in heads if head) + len(tail) > NAME_BYTES_MAX:
             longer = int(len(heads[0]) <= len(heads[1]))
             heads[longer] = heads[longer][:-1]
@@ -248,7 +249,8 @@ def make_column(
     if definition.name == ROWID:
         c.needs("a column called rowid", definition.pos)
     oid, typmod, serial, domain_id = type_of_column(c, definition.type)
-    not_null, of = serial, f'column "{definition.name}" of table "{table_name}"'
+    not_null = serial
+    of = f'column "{definition.name}" of table "{table_name}"'
     said: bool | None = None
     identity = ""
     generated: Draft | None = None
@@ -304,7 +306,8 @@ def _check_generated(definition: ast.ColumnDef, of: str, *, serial: bool, identi
     what = "identity" if identity else "default" if serial else ""
     default = next((one for one in definition.constraints if isinstance(one, ast.DefaultValue)), None)
     if default is not None:
-        what, place = "default", max(place, default.pos)
+        what = "default"
+        place = max(place, default.pos)
     if what:
         raise sql_error(
             SqlState.SYNTAX_ERROR, f"both {what} and generation expression specified for {of}", position=place
@@ -465,7 +468,9 @@ def key_index(
 
 def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:
     refuse_forms(table.c, node)
-    name, at, primary = node.name, node.pos, isinstance(node, ast.PrimaryKey)
+    name = node.name
+    at = node.pos
+    primary = isinstance(node, ast.PrimaryKey)
     positions = tuple(table.position(column, at) for column in node.columns)
     if len(set(positions)) != len(positions):
         raise sql_error(SqlState.DUPLICATE_COLUMN, "a column appears twice in a key constraint", position=at)
@@ -516,7 +521,9 @@ def check_name(table: str, columns: list[str], taken: set[str]) -> str:
 
 
 def _finish(table: _TableBuilder) -> TableDesc:
-    columns, primary, spare_id = list(table.columns), table.primary, next(table.ids)
+    columns = list(table.columns)
+    primary = table.primary
+    spare_id = next(table.ids)
     if primary is None:
         rowid, primary = rowid_key(table.name, columns, len(columns), spare_id)
         columns.append(rowid)

@@ -169,7 +169,8 @@ def define_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr
 
 
 def define_policy(st: BindContext, table: TableDesc, expr: ast.Expr) -> Definition:
-    binder, st.is_top = policy_binder(QueryBinder(st), table, make_scan(st, table, "").columns), False
+    binder = policy_binder(QueryBinder(st), table, make_scan(st, table, "").columns)
+    st.is_top = False
     return _define_closed(st, expr, partial(binder.bind_condition, what="POLICY"))
 
 

@@ -152,7 +152,8 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
 
 
 async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
-    part, field = _part_at(c.catalog, address), PARTS[address.part].field
+    part = _part_at(c.catalog, address)
+    field = PARTS[address.part].field
     match address.part:
         case "index" if part is owner.primary:
             return await without_primary_key(c, owner)

@@ -70,7 +70,9 @@ async def test_exclusions(c: DdlContext, table: TableDesc, indexes: Iterable[Ind
     exclusions = [index for index in indexes if index.operators]
     if not exclusions:
         return
-    codec, complete, batches = TableCodec(table), computing_virtual(c, table, exclusions), []
+    codec = TableCodec(table)
+    complete = computing_virtual(c, table, exclusions)
+    batches = []
 
     async def collect(rows: list[Row]) -> None:
         batches.append(await complete(rows))

@@ -75,7 +75,8 @@ async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
 
 def move_extension(c: DdlContext, node: ast.Rename) -> None:
     """Run ALTER EXTENSION … SET SCHEMA."""
-    found, schema_id = find_extension(c, node.name), _schema_id(c, node.new)
+    found = find_extension(c, node.name)
+    schema_id = _schema_id(c, node.new)
     assert found is not None
     if found.name == PLPGSQL.name and schema_id != found.schema_id:
         raise FeatureNotSupportedError(f'extension "{found.name}" does not support SET SCHEMA')

@@ -98,7 +98,8 @@ def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist')
     if not isinstance(found, TableDesc) or found.query:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'referenced relation "{name.name}" is not a table')
-    ours, theirs = c.catalog.is_temporary(table), c.catalog.is_temporary(found)
+    ours = c.catalog.is_temporary(table)
+    theirs = c.catalog.is_temporary(found)
     if ours is not theirs:
         kind = "temporary" if ours else "permanent"
         raise sql_error(
@@ -180,7 +181,8 @@ def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
 
 def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int) -> None:
     """Raise 42804 for columns that cannot be compared."""
-    child, target = column_type(ours).with_typmod(-1), column_type(theirs).with_typmod(-1)
+    child = column_type(ours).with_typmod(-1)
+    target = column_type(theirs).with_typmod(-1)
     if (child.is_nondeterministic or target.is_nondeterministic) and child.ordering != target.ordering:
         detail = f'Key columns "{ours.name}" and "{theirs.name}" have incompatible collations.'
         raise sql_error(

@@ -84,7 +84,8 @@ async def collect_garbage(
 
 async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
     """Return the first garbage row from `start` on, except those of retired spans that are not cleared yet."""
-    snapshot, limit = kv.snapshot(), 1
+    snapshot = kv.snapshot()
+    limit = 1
     while rows := [pair async for page in snapshot.scan(start, end, limit=limit) for pair in page]:
         for key, row in rows:
             at = _retired_at(row)
@@ -93,7 +94,8 @@ async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
             if at < snapshot.fix() - make_timestamp(kv.limits.versions_us):
                 if not any([page async for page in snapshot.scan(*_span_of(key), limit=1)]):
                     return key
-        start, limit = rows[-1][0] + b"\0", 2 * limit
+        start = rows[-1][0] + b"\0"
+        limit = 2 * limit
     return None
 
 

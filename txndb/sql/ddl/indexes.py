@@ -234,7 +234,8 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
         if found is None:
             find_table(c.catalog, c.info, node.name)
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{node.name.name}" is not an index')
-        table, chosen = found[0], tuple(index for index in found[0].indexes if index.id == found[1].id)
+        table = found[0]
+        chosen = tuple(index for index in found[0].indexes if index.id == found[1].id)
     await _reindex(c, table, chosen, node)
     return "REINDEX"
 

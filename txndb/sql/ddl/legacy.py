@@ -207,13 +207,15 @@ async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catal
     pending = [one for one in map(_unbound, (stale[key] for key in sorted(stale))) if _unresolved_count(one)]
     if not pending:
         return loaded
-    catalog, progress = loaded.with_changes(pending, ()), True
+    catalog = loaded.with_changes(pending, ())
+    progress = True
     while progress:  # a text binds only after those that it uses
         progress = False
         for at, owner in enumerate(pending):
             pending[at] = with_definitions(owner, partial(_resolved, catalog, virtual, owner))
             if _unresolved_count(pending[at]) < _unresolved_count(owner):
-                catalog, progress = catalog.with_changes([pending[at]], ()), True
+                catalog = catalog.with_changes([pending[at]], ())
+                progress = True
             await asyncio.sleep(0)
         pending = list(filter(_unresolved_count, pending))
     return catalog
@@ -301,7 +303,8 @@ def write_texts(c: DdlContext, before: Catalog) -> None:
 
 def _write_back_references(c: DdlContext, before: Catalog) -> None:
     """Record in each table which tables refer to it, and whether it is a column's type, where older nodes look."""
-    catalog, ids = c.catalog.tracking(None), set()
+    catalog = c.catalog.tracking(None)
+    ids = set()
     for one in (one for change in c.catalog.changes_since(before) for one in change):
         if isinstance(one, TableDesc | TypeDesc):
             ids |= {one.id, *referenced_ids(one), *row_types_in(one.columns)}

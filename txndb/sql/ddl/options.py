@@ -125,7 +125,8 @@ def with_key_options(
     c: DdlContext, table: TableDesc, index: IndexDesc, elements: Sequence[ast.IndexElement]
 ) -> IndexDesc:
     """Record the collations and pattern operator classes of an index's columns, with 0 for a default."""
-    collations, classes = [], []
+    collations = []
+    classes = []
     for element, column in zip(elements, map(table.column_at, index.columns), strict=True):
         name = element.expr.collation if isinstance(element.expr, ast.Collate) else None
         found = None if name is None else find_collation(c.statement(), name)

@@ -31,7 +31,8 @@ def store_acls(c: DdlContext, changed: list[Owned]) -> None:
 
 def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
     """Change an object's owner. The new owner must be a role that could have created the object."""
-    may, found = c.acl_checker, as_in(c.catalog, c.info.database_id, found)
+    may = c.acl_checker
+    found = as_in(c.catalog, c.info.database_id, found)
     may.must_own(found)
     if found.owner_id == heir.id:
         return

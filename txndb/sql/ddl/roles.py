@@ -227,7 +227,8 @@ async def grant_role(c: DdlContext, node: GrantRole) -> str:
     grantor = find_role(c, CURRENT_USER if node.grantor is None else node.grantor)
     for name in node.roles:
         for member in node.members:
-            role, found = find_role(c, name), find_role(c, member)
+            role = find_role(c, name)
+            found = find_role(c, member)
             if role.superuser:
                 c.acl_checker.must_be_superuser("alter superusers")
             if not (c.acl_checker.has_attribute("createrole") or c.acl_checker.administers(role.id)):

@@ -141,7 +141,8 @@ def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc
 
 def _with_options(c: DdlContext, function: FunctionDesc, options: Sequence[RoutineOption]) -> FunctionDesc:
     for at, option in enumerate(options):
-        name, value = option.name, option.value
+        name = option.name
+        value = option.value
         if name != "set" and any(name == other.name for other in options[:at]):
             raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=option.pos)
         if function.procedure and name in _OF_FUNCTIONS:
@@ -212,7 +213,8 @@ def _check_arguments(function: FunctionDesc) -> None:
 
 
 def _check_types(function: FunctionDesc) -> None:
-    inputs, is_sql = [argument.type_oid for argument in function.inputs], function.language == "sql"
+    inputs = [argument.type_oid for argument in function.inputs]
+    is_sql = function.language == "sql"
     if not all(is_determined(one.type_oid, inputs) for one in (function.result, *function.outputs)):
         raise _invalid("cannot determine result data type")
     if function.sql_body_kind and (not is_sql or not resolve.POLYMORPHIC.isdisjoint(inputs)):

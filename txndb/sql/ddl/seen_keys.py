@@ -43,7 +43,8 @@ class SeenKeys:
         return None
 
     def _add_to_others(self, keys: list[bytes]) -> int | None:
-        seen, before = self._others, len(self._others)
+        seen = self._others
+        before = len(self._others)
         seen.update(dict.fromkeys(keys))
         if len(seen) == before + len(keys):
             return None

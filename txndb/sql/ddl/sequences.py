@@ -141,7 +141,8 @@ def with_options(
     if increment == 0:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "INCREMENT must not be zero")
     widest = LIMITS[type_oid]
-    highest, lowest = sequence.max_value, sequence.min_value
+    highest = sequence.max_value
+    lowest = sequence.min_value
     if new or options.no_max_value:
         highest = widest if increment > 0 else -1
     elif highest == LIMITS[sequence.type_oid]:  # a limit at the type's maximum follows the type

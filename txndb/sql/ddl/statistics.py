@@ -37,7 +37,8 @@ def _schema(c: DdlContext, table: TableDesc) -> str:
 
 async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     c.needs("statistics objects", node.pos)
-    table, name = find_table(c.catalog, c.info, replace(node.table, pos=0)), node.name.name
+    table = find_table(c.catalog, c.info, replace(node.table, pos=0))
+    name = node.name.name
     if node.name.schema not in (None, _schema(c, table)):
         raise FeatureNotSupportedError(
             "statistics in another schema than their table's are not supported", position=node.pos

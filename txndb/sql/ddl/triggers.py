@@ -66,7 +66,8 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     _check_kind(owner, node)
     c.acl_checker.must_have(owner, lists.TRIGGER)
     _check_transitions(owner, node)
-    st, when = c.statement(), None
+    st = c.statement()
+    when = None
     if node.when is not None:
         _check_when(c, owner, node, node.when.expr)
         when = define_when(st, owner, node.when.expr)
@@ -117,7 +118,8 @@ def _positions(owner: TableDesc | ViewDesc, names: Sequence[str]) -> tuple[int, 
 
 
 def _check_kind(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:
-    instead, truncates = node.timing == "INSTEAD", "TRUNCATE" in node.events
+    instead = node.timing == "INSTEAD"
+    truncates = "TRUNCATE" in node.events
     if isinstance(owner, TableDesc) and instead:
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE,

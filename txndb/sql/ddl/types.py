@@ -23,7 +23,8 @@ GAP = 1 << 32
 def new_type_place(c: DdlContext, name: ast.Name) -> tuple[int, int, str]:
     """Return the database, the schema and the name of a new enum or domain. Raise 42710 if the name is taken."""
     must_be_here(c.info, name)
-    here, schema_id = c.info.database_id, target_schema_id(c.catalog, c.info, name)
+    here = c.info.database_id
+    schema_id = target_schema_id(c.catalog, c.info, name)
     if c.catalog.type(here, name.name, schema_id) or c.catalog.relation(here, name.name, schema_id):
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name.name}" already exists')
     return here, schema_id, name.name

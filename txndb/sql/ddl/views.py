@@ -203,7 +203,8 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     if node.with_data:
         assert found.query is not None
         query = restore(c.catalog, found.query)
-        info, c.info = c.info, replace(c.info, role_id=found.owner_id)
+        info = c.info
+        c.info = replace(c.info, role_id=found.owner_id)
         try:
             await _fill(c, empty, query)
         finally:

@@ -114,7 +114,8 @@ def finisher(call: Aggregate) -> Callable[[Any], Any]:
 
 
 def _finish_cell(call: Aggregate, cell: list[Any]) -> Any:
-    state, step = cell[0], call.spec.step
+    state = cell[0]
+    step = call.spec.step
     for _, *values in sorted(cell[2], key=itemgetter(0)):
         state = step(state, *values)
     return call.spec.final(state)

@@ -116,7 +116,9 @@ class BoundsCode:
             yield given
             return
         index = self.index
-        start, end, offset = index.start, index.end, len(index.prefix)
+        start = index.start
+        end = index.end
+        offset = len(index.prefix)
         while start < end:
             pages = x.view.scan(start, end, lock=Lock.NONE, limit=1, reverse=reverse)
             keys = [key async for page in pages for key, _ in page]
@@ -132,7 +134,8 @@ class BoundsCode:
         return _element_encoder(index.kinds[at], index.descending[at])((index.normalize_at(at, value),))
 
     def _choices(self, values: Row) -> _Choices:
-        choices, taken = [], 0
+        choices = []
+        taken = 0
         for at, part in enumerate(self.bounds.prefix):
             given: Sequence[Any] = values[taken : taken + len(part.values)]
             taken += len(given)
@@ -156,11 +159,13 @@ class BoundsCode:
 
     def _suffixes(self, values: Row) -> _Suffixes | None:
         """Encode the range. Returns None if a NULL bound makes it empty."""
-        bounds, count = self.bounds, self._count
+        bounds = self.bounds
+        count = self._count
         middle = len(values) - len(bounds.high)
         ends = values[middle - len(bounds.low) : middle], values[middle:]
         lowest, highest = (() if end and end[0] is OPEN_BOUND else end for end in ends)
-        low, high = self._bound(lowest, bounds.low_inclusive), self._bound(highest, bounds.high_inclusive)
+        low = self._bound(lowest, bounds.low_inclusive)
+        high = self._bound(highest, bounds.high_inclusive)
         if (lowest and not low[0]) or (highest and not high[0]):
             return None
         if not highest:  # NULL is above every value

@@ -177,7 +177,8 @@ class Builder:
         return ops.Limit(self.build(node.input), bounds, is_pushed)
 
     def _window(self, node: ph.WindowRows) -> ops.Operator:
-        call, below = node.calls[0], node.input
+        call = node.calls[0]
+        below = node.input
         partition = self.group_keys(below, call.partition) if call.partition else None
         peers = self.group_keys(below, [key for key, _, _ in call.order]) if call.order else None
         return Window(
@@ -230,7 +231,8 @@ class Builder:
         return made
 
     def _set_op(self, node: ph.SetOperation) -> ops.Operator:
-        left, right = self.build(node.left), self.build(node.right)
+        left = self.build(node.left)
+        right = self.build(node.right)
         if node.op == "UNION" and node.all:
             return ops.UnionAll((left, right))
         columns = {slot: column for column, slot in node.left.layout.items()}
@@ -249,14 +251,16 @@ class Builder:
             a.filter and is_volatile(a.filter) for a in node.aggregates
         ):
             exprs, projected = _over_projection(node)
-            below, node = _projection(below, self.gen(node.input), exprs), projected
+            below = _projection(below, self.gen(node.input), exprs)
+            node = projected
         made = aggregate_operator(partial(self.gen, node.input), node, below)
         if isinstance(below, HashJoin):
             below.unread = made.only_counts
         return made
 
     def _aggregate(self, node: ph.HashAggregate) -> ops.Operator:
-        whole, scan = self._hash_aggregate(node, self.build(node.input)), node.input
+        whole = self._hash_aggregate(node, self.build(node.input))
+        scan = node.input
         if (
             isinstance(scan, ph.IndexScan)
             and not scan.stops_early
@@ -275,7 +279,8 @@ class Builder:
         slots = [self.param_count + index - OUTER_PARAM for _, index in node.outer]
         keyed = None
         if node.keyed is not None:
-            below, short = node.keyed.subplan, _any_wide(node.keyed.inner, node.keyed.outer)
+            below = node.keyed.subplan
+            short = _any_wide(node.keyed.inner, node.keyed.outer)
             keyed = HashedSubPlan(
                 self.build(below),
                 node.kind,
@@ -283,7 +288,8 @@ class Builder:
                 self.group_keys(node.input, node.keyed.outer, join=True, short=short),
                 node.keyed.indexed,
             )
-        rows, before = self.build(node.input), self.effects.count
+        rows = self.build(node.input)
+        before = self.effects.count
         subplan = self.effects.below(partial(self.build, node.subplan), on_demand=True)
         return Apply(
             ops.OneRowPerBatch([rows]) if self.effects.count > before else rows,
@@ -316,7 +322,8 @@ class Builder:
         return WorkingTable(node.number)
 
     def _shared(self, node: ph.SharedRows) -> ops.Operator:
-        self.shares_rows, before = True, self.effects.count
+        self.shares_rows = True
+        before = self.effects.count
         rows = self.build(node.input)
         return (SharedOnDemand if self.effects.count > before else ops.Shared)(rows, node.number)
 
@@ -343,7 +350,8 @@ class Builder:
     def _sides(
         self, node: ph.HashJoin | ph.MergeJoin | ph.LoopJoin
     ) -> tuple[ops.Operator, ops.Operator, Pairing]:
-        left, right = self._input(node.left, node.conditions), self.build(node.right)
+        left = self._input(node.left, node.conditions)
+        right = self.build(node.right)
         return left, right, self._pairing(node.kind, node.left, node.right, node.conditions)
 
     def _hash_keys(self, node: ph.HashJoin) -> tuple[Batch, Batch]:

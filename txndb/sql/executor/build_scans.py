@@ -45,7 +45,9 @@ class ScanBuilder:
     """Builds the operator of one `IndexScan`."""
 
     def __init__(self, table: TableCodec, node: ph.IndexScan, param_count: int) -> None:
-        self.table, self.node, self.param_count = table, node, param_count
+        self.table = table
+        self.node = node
+        self.param_count = param_count
         self.index = table.index_codec(node.index.id)
         if self.index.is_outdated and (node.ordering or not self.index.primary):
             self.index.refuse_outdated()
@@ -77,7 +79,8 @@ class ScanBuilder:
 
     @property
     def _is_one_span(self) -> bool:
-        node, prefix = self.node, self.node.bounds.prefix
+        node = self.node
+        prefix = self.node.bounds.prefix
         is_one_key = all(part.kind == "equal" for part in prefix)
         return is_one_key and not (node.point or node.index.spans_buckets(len(prefix)))
 
@@ -102,7 +105,8 @@ class ScanBuilder:
 
     def build(self) -> Operator:
         """Build a scan that is not the inner side of a lookup join."""
-        table, node = self.table, self.node
+        table = self.table
+        node = self.node
         if node.nearest is not None:
             return self._nearest(node.nearest)
         if node.search is not None:
@@ -123,7 +127,8 @@ class ScanBuilder:
         return (self._column_scan() if by_column else None) or self.span_scan()
 
     def _nearest(self, search: ph.NearestSearch) -> Operator:
-        table, node = self.table, self.node
+        table = self.table
+        node = self.node
         values = row_tuple(self.gen(None), (search.query, *search.limit))
         rest = replace(node, nearest=replace(search, index=None) if search.index else None)
         otherwise = ScanBuilder(table, rest, self.param_count).build()
@@ -155,7 +160,9 @@ class ScanBuilder:
         return NearestScan(values, bounds, program, self._decoder(self.index), otherwise)
 
     def _column_scan(self) -> ColumnScan | None:
-        table, node, index = self.table, self.node, self.index
+        table = self.table
+        node = self.node
+        index = self.index
         entries, early, late = self._split_filters() if self.fetches else (node, node.filters, ())
         pushed, rest = _split(early, lambda one: can_express(one, entries.layout))
         if self.fetches:
@@ -163,7 +170,8 @@ class ScanBuilder:
         else:
             slots = {slot for column, slot in node.layout.items() if node.used is None or column in node.used}
         slots.update(entries.layout[column] for one in rest for column in columns_of(one))
-        kinds, wanted = self._kinds(index), tuple(sorted(slots))
+        kinds = self._kinds(index)
+        wanted = tuple(sorted(slots))
         if not all(is_plain(kinds[slot]) for slot in slots) or len(slots) > COLUMNS_MAX:
             return None
         if len(slots) == len(entries.layout) and not pushed and not self.fetches:
@@ -188,7 +196,9 @@ class ScanBuilder:
 
     def span_scan(self, outer: ph.Physical | None = None, *, limited: bool = False) -> SpanScan:
         """Build a scan whose bounds may read the rows of `outer`. With `limited`, a few rows of each span suffice."""
-        table, node, index = self.table, self.node, self.index
+        table = self.table
+        node = self.node
+        index = self.index
         fetches = self.fetches
         entries, early, late = self._split_filters() if fetches else (node, node.filters, ())
         # A merge reads more entries than it emits, so rows are locked by a get afterwards.
@@ -230,7 +240,8 @@ class ScanBuilder:
 
     def _decoder(self, index: IndexCodec) -> PageDecoder:
         """Return a decoder of the scan's rows that leaves out the columns that nothing reads."""
-        table, node = self.table, self.node
+        table = self.table
+        node = self.node
         if node.used is not None and not node.lock:
             read = node.used.union(*map(columns_of, node.filters))
             slots = frozenset(node.layout[column] for column in read if column in node.layout)

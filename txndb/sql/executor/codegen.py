@@ -195,15 +195,19 @@ class Codegen:
     def _separately(self, make: Callable[[Codegen, Expr], str], expr: Expr) -> str:
         """Compile the expression as a function of its own, and return the source of a call to it."""
         part = Codegen(self.layout, self.param_count, self.nonnull)
-        part.by_column, part.may_yield, part._guards = self.by_column, self.may_yield, self._guards
-        part._operands, part._temps = self._operands[-1:], self._temps
+        part.by_column = self.by_column
+        part.may_yield = self.may_yield
+        part._guards = self._guards
+        part._operands = self._operands[-1:]
+        part._temps = self._temps
         source = make(part, expr)
         if self.may_yield:
             source = f"{part.bind(yield_point, 'f')}({1 + part._nodes // 32}) or {source}"
         free = [name for name in self._operands[-1:] if name in part._free]
         self._free.update(free)
         self.row_names |= part.row_names
-        name, arguments = self.temp(), ", ".join([*part.row_names, *free])
+        name = self.temp()
+        arguments = ", ".join([*part.row_names, *free])
         self.preamble.append(
             f"{name} = {self.bind(part.function('p, ctx', f'lambda {arguments}: {source}'))}(p, ctx)"
         )
@@ -323,7 +327,8 @@ class Codegen:
         if not self.nullable(expr):
             word = " and " if stop == "False" else " or "
             return "(" + word.join(self._later(self.value, args)) + ")"
-        names, tests = [], []
+        names = []
+        tests = []
         for value in self._later(self.value, args):
             name = self.temp()
             names.append(name)
@@ -347,7 +352,8 @@ class Codegen:
         return f"(({self.temp()} := {self.value(expr.arg)}) {word} {constant})"
 
     def _is_distinct(self, expr: IsDistinct) -> str:
-        left, right = self.temp(), self.temp()
+        left = self.temp()
+        right = self.temp()
         raw = (_Raw(BOOL, left), _Raw(BOOL, right))
         equal = msgspec.structs.replace(expr.equal, args=raw, strict=False)
         a, b = expr.equal.args
@@ -363,7 +369,8 @@ class Codegen:
         return self.value(expr) if key is None else f"{self.bind(key, 'key')}({self.value(expr)})"
 
     def _keyed_items(self, expr: InList) -> str:
-        key, items = group_key(expr.arg.type), f"({self.items(expr.items)})"
+        key = group_key(expr.arg.type)
+        items = f"({self.items(expr.items)})"
         return items if key is None else f"tuple(map({self.bind(key, 'key')}, {items}))"
 
     def _set_of(self, expr: InList) -> tuple[str, str]:
@@ -532,7 +539,8 @@ class Codegen:
 
 def cannot_fail(cast: Call) -> bool:
     """Return whether a cast succeeds for every argument, so that it may be computed before it is known to be needed."""
-    source, target = cast.args[0].type, cast.type
+    source = cast.args[0].type
+    target = cast.type
     if cast.name.startswith("relabel"):
         return True
     if (

@@ -40,7 +40,8 @@ async def run_after_checks(x: ExecContext) -> None:
         await _follow(queue[done], x, queue[done].table.disabled_key_ids)
         done += 1
     x.changed = None
-    after, x.work.triggers = x.work.triggers, None
+    after = x.work.triggers
+    x.work.triggers = None
     if after is not None and (after.rows or after.statements):
         x = x.with_view(txn_of(x))  # even triggers that are not volatile see the statement's writes
         await routines_of(x.env).entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
@@ -161,7 +162,8 @@ async def run_deferred_checks(x: ExecContext, constraints: Sequence[int] | None 
     """Run the deferred checks: all of them at the end of the transaction, or only those of `constraints`."""
     deferred = x.deferred
     due: list[PendingCheck] = []
-    before, deferred.waiting = deferred.waiting, []
+    before = deferred.waiting
+    deferred.waiting = []
     for one in before:
         wanted = constraints is None or one.constraint_id in constraints
         (due if wanted else deferred.waiting).append(one)
@@ -178,7 +180,8 @@ async def run_deferred_checks(x: ExecContext, constraints: Sequence[int] | None 
 async def _test_all(due: Iterable[PendingCheck], x: ExecContext) -> None:
     deferred = x.deferred
     modes = deferred.of_all, deferred.said
-    deferred.of_all, deferred.said = False, {}
+    deferred.of_all = False
+    deferred.said = {}
     try:
         for one in due:
             await _test(one, x)

@@ -137,7 +137,10 @@ class ExecContext:
     def reuse(self, view: ReadView, catalog: Catalog, txn: Txn | None, deferred: Deferred) -> ExecContext:
         """Prepare for another plan that `is_by_key`. Such plans have no CTEs or triggers, so they leave no other
         state behind."""
-        self.view, self.catalog, self.txn, self.deferred = view, catalog, txn, deferred
+        self.view = view
+        self.catalog = catalog
+        self.txn = txn
+        self.deferred = deferred
         self.changed = self.work.usage = None
         self.held = self.work.rows = 0
         return self
@@ -154,7 +157,8 @@ class ExecContext:
     def clear(self) -> None:
         """Drop the references to the last statement's transaction, parameters and rows."""
         self.view = self.txn = self.work.block = self.changed = None  # type: ignore[assignment]
-        self.params, self.deferred = (), NOTHING_DEFERRED
+        self.params = ()
+        self.deferred = NOTHING_DEFERRED
 
     def holding(self) -> MemoryAccount:
         """Return a context manager that counts an operator's rows against the memory budget."""

@@ -35,7 +35,8 @@ class Effects:
 
     def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
         """Build the input of an operator that may stop early, as LIMIT does, or never does, as a sort."""
-        before, self._on_demand = self._on_demand, on_demand or self._always
+        before = self._on_demand
+        self._on_demand = on_demand or self._always
         built = build()
         self._on_demand = before
         return built
@@ -76,7 +77,8 @@ async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
         size += rows_bytes(batch)
         if len(rows) >= PAUSE_ROWS or size >= BATCH_BYTES:
             yield rows
-            rows, size = [], 0
+            rows = []
+            size = 0
     if rows:
         yield rows
 

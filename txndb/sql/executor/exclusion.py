@@ -33,7 +33,8 @@ class Exclusion:
     """A compiled EXCLUDE constraint."""
 
     def __init__(self, codec: TableCodec, index: IndexCodec) -> None:
-        self._codec, self._index = codec, index
+        self._codec = codec
+        self._index = index
         operators = index.index.operators
         kinds = [column_type(codec.table.column_at(position)) for position in index.columns]
         self._tests = [comparison(*pair) for pair in zip(operators, kinds, strict=True)]
@@ -60,7 +61,8 @@ class Exclusion:
 
     async def refuses(self, row: Row, txn: Txn) -> bool:
         """Whether a row that is not written yet would conflict."""
-        prefix, own = self._span(row), self._index.entry_values(row)
+        prefix = self._span(row)
+        own = self._index.entry_values(row)
         return prefix is not None and any(
             self._conflict(own, other) for _, other in await self._entries(prefix, txn)
         )
@@ -102,7 +104,8 @@ class Exclusion:
             earlier[new].append(one)
 
     def _violation(self, *pair: Row) -> SqlError:
-        table, index = self._codec.table, self._index.index
+        table = self._codec.table
+        index = self._index.index
         names = ", ".join(table.column_at(position).name for position in index.columns)
         new, old = (", ".join(map(partial(value_text, self._codec), index.columns, one)) for one in pair)
         return sql_error(

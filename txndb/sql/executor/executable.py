@@ -228,11 +228,13 @@ class PlanVariants:
 
     async def choose(self, x: ExecContext) -> Executable:
         """Return the plan for an execution, and make it if there is none yet."""
-        info, locking = session_of(x.env).info, x.view is x.txn
+        info = session_of(x.env).info
+        locking = x.view is x.txn
         if not self._choices.is_current(info):
             self._choices = await interruptible(partial(self._choices.refreshed, info, x.env))
             self._plans = {}
-        choices, plans = self._choices, self._plans
+        choices = self._choices
+        plans = self._plans
         signature = choices.signature(x.params, x.env, locking)
         if (found := plans.get(signature)) is not None and not choices.plans_each_time:
             return found

@@ -181,7 +181,8 @@ class Reference:
 
     def _referenced(self, row: Row) -> SqlError:
         names, values = _named(self.parent, self.desc.referenced, row)
-        child, parent = self.child.table.name, self.parent.table.name
+        child = self.child.table.name
+        parent = self.parent.table.name
         return sql_error(
             SqlState.FOREIGN_KEY_VIOLATION,
             f'update or delete on table "{parent}" violates foreign key constraint "{self.desc.name}" '
@@ -282,9 +283,11 @@ class Reference:
             if rows := await self._in_partitions(gone, x, lock, one=one):
                 yield rows
             return
-        txn, index = txn_of(x), self._path
+        txn = txn_of(x)
+        index = self._path
         if index is None:
-            start, end = self.child.primary.start, self.child.primary.end
+            start = self.child.primary.start
+            end = self.child.primary.end
             found: Rows = []
             async for batch in txn.scan(start, end, lock=Lock.SHARED, program=self._program(gone, x)):
                 found += self._referring_rows([self.child.decode(value) for _, value in batch], gone)
@@ -293,7 +296,8 @@ class Reference:
             if found:
                 yield await self._locked(found, x, lock)
             return
-        encode, columns = index.prefixes_encoder(self._depth), index.columns[: self._depth]
+        encode = index.prefixes_encoder(self._depth)
+        columns = index.columns[: self._depth]
         values_of = ([row[self._partner[p]] for p in columns] for row in gone.values())
         prefixes = list(dict.fromkeys(prefix for one in values_of for prefix in encode(index.normalize(one))))
         if index.unique and self._depth == len(index.columns):
@@ -316,7 +320,8 @@ class Reference:
 
     async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
         """Like `_children`, in the root layout (`modify.routing`). All rows are read first, because they may move."""
-        table, found = self.child.table, []
+        table = self.child.table
+        found = []
         for part in children_of(x.catalog, table):
             desc = next(key for key in part.foreign_keys if key.parent_id == self.desc.id)
             reshape = reshaper(part, table)
@@ -399,11 +404,14 @@ class Reference:
 
     async def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
         """Whether rows of the child are still as they were read: a trigger of an earlier one may have written."""
-        keys, values = [], []
+        keys = []
+        values = []
         for row in rows:
-            codec, own = self.child, row
+            codec = self.child
+            own = row
             if codec.table.strategy:
-                codec, own = table_codec(x.catalog, cast(TableDesc, x.catalog.by_id(row[-2]))), row[-1]
+                codec = table_codec(x.catalog, cast(TableDesc, x.catalog.by_id(row[-2])))
+                own = row[-1]
             keys.append(codec.key_of(own))
             values.append((codec, codec.encode(own)))
         found = await txn_of(x).get(keys, Lock.EXCLUSIVE)
@@ -438,7 +446,8 @@ class Reference:
         known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
         if made is None:
-            table, session = self.child.table, session_of(x.env)
+            table = self.child.table
+            session = session_of(x.env)
             schema = x.catalog.by_id(table.schema_id)
             assert isinstance(schema, SchemaDesc)
             node = ast.Update(
@@ -455,7 +464,8 @@ class Reference:
             statement.required_privileges.acl_checker = statement.required_privileges.user.of(ROOT_ROLE_ID)
             node = msgspec.structs.replace(node, table=ast.Name((table.name,), node.table.only, table.id))
             plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
-            builder, root = Builder(x.catalog, len(plan.param_types)), plan.root
+            builder = Builder(x.catalog, len(plan.param_types))
+            root = plan.root
             assert isinstance(root, UpdatePlan | DeletePlan)
             row_at_a_time = plan.calls or not names or root.inheritance is not None
             made = self._setters[known] = ModifyTable(builder, root, row_at_a_time)
@@ -555,7 +565,8 @@ async def check_children(
                     wanted[key] = i, number, row
     if not wanted:
         return
-    keys, txn = list(wanted), txn_of(x)
+    keys = list(wanted)
+    txn = txn_of(x)
     places = keys
     if any(reference.parent.table.strategy for reference in references):
         places = [

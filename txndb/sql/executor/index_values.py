@@ -31,7 +31,8 @@ class IndexValues:
     """The codec of the stored values of one index."""
 
     def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
-        self._where, self._key_of = index.where, key_of
+        self._where = index.where
+        self._key_of = key_of
         self._positions = virtual_inputs(table, index)
         self.written = (*self._positions, *table.primary.columns)
         """The columns that decide on a row's key and value here."""

@@ -79,7 +79,8 @@ class InvertedCodec(EntryCodec):
 
     def spans(self, place: int, operator: str, value: Any) -> list[Span] | None:
         """Return the spans of the entries that may meet a condition on a range, or None if any row may."""
-        found, start = range_keys.bounds(operator, value), self._prefix + encode_int(place)
+        found = range_keys.bounds(operator, value)
+        start = self._prefix + encode_int(place)
         return found and [(start + first, prefix_end(start + last)) for first, last in found]
 
     def starts(self, place: int, operator: str, value: Any) -> list[list[bytes]]:

@@ -176,7 +176,8 @@ class RowStore:
             size += rows_bytes(batch)
             if size >= BATCH_BYTES or len(unwritten) >= PART_ROWS:
                 self.refs.append(await self._hold.write(unwritten))
-                unwritten, size = [], 0
+                unwritten = []
+                size = 0
         if unwritten:
             self.refs.append(await self._hold.write(unwritten))
 
@@ -260,7 +261,8 @@ class Partitions:
         self._bytes[number] += value_bytes(row)
         if len(part) >= PART_ROWS or self._bytes[number] >= BATCH_BYTES:
             self.refs[number].append(await self._hold.write(part))
-            self._open[number], self._bytes[number] = [], 0
+            self._open[number] = []
+            self._bytes[number] = 0
 
     async def finish(self) -> None:
         """Write the buffered rows, after the last `add`."""

@@ -19,8 +19,11 @@ class CteWriteBuffer:
 
     def __init__(self, txn: Txn) -> None:
         self._txn = txn
-        self.unlocked_view, self.claim, self.lock = txn.unlocked_view, txn.claim, txn.lock
-        self.no_wound, self.nowait_scope = txn.no_wound, txn.nowait_scope
+        self.unlocked_view = txn.unlocked_view
+        self.claim = txn.claim
+        self.lock = txn.lock
+        self.no_wound = txn.no_wound
+        self.nowait_scope = txn.nowait_scope
         self.try_lock = txn.try_lock
         self.lock_mark = txn.lock_mark
         self.downgrade_locks = txn.downgrade_locks

@@ -20,7 +20,9 @@ class NearestRows:
     NULL and NaN count as infinitely far. With `of_codes`, the rows hold the codes of a vector index."""
 
     def __init__(self, operator: str, query: bytes, count: int, of_codes: bool) -> None:
-        self._operator, self._query, self._count = operator, query, count
+        self._operator = operator
+        self._query = query
+        self._count = count
         self._measure = code_distances if of_codes else distances
         self._rows: list[bytes] = []
         self._distances: list[float] = []
@@ -45,7 +47,8 @@ class NearestRows:
         """Consider the rows of a page for which `mask` is true. Return the size of the rows that are kept."""
         places: Sequence[int] = range(len(vectors))
         if mask is not None:
-            places, vectors = list(compress(places, mask)), list(compress(vectors, mask))
+            places = list(compress(places, mask))
+            vectors = list(compress(vectors, mask))
         if not vectors:
             return self._bytes
         found = self.measure(vectors)
@@ -78,7 +81,8 @@ class NearestRows:
 
 def distance_keys(operator: str, operands: Callable[..., list[Any]], *arguments: Any) -> list[Any]:
     """Return the sort keys of a batch of rows, for which `operands(*arguments)` makes the pairs of vectors."""
-    pairs, key = operands(*arguments), sort_key(FLOAT8)
+    pairs = operands(*arguments)
+    key = sort_key(FLOAT8)
     assert key is not None
     given = [pair for pair in pairs if None not in pair]
     if not given:

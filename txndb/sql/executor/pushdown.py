@@ -181,9 +181,11 @@ class _Source:
     """Generates code over the columns of `page`."""
 
     def __init__(self, kinds: Sequence[str], missing: Sequence[Any]) -> None:
-        self.kinds, self._missing = kinds, [*missing, *[None] * len(kinds)]
+        self.kinds = kinds
+        self._missing = [*missing, *[None] * len(kinds)]
         self.gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
-        self.gen.by_column, self.gen.may_yield = True, False
+        self.gen.by_column = True
+        self.gen.may_yield = False
 
     def columns(self, slots: Iterable[int], *, as_stored: bool = False) -> str:
         """Return the source of a list of columns."""
@@ -232,7 +234,8 @@ def _rows_lines(source: _Source, conditions: list[Expr]) -> list[str]:
 
 
 def _nearest_lines(source: _Source, conditions: list[Expr], asked: Nearest) -> list[str]:
-    mask, bind = source.mask(conditions) if conditions else "None", source.gen.bind
+    mask = source.mask(conditions) if conditions else "None"
+    bind = source.gen.bind
     return [
         f"nearest = {bind(NearestRows)}({bind(asked.operator)}, p[-2], p[-1], {bind(asked.of_codes)})",
         f"def take(page, decoded): return nearest.take(page, {source.columns([asked.slot])}[0], {mask})",

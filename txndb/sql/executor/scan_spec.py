@@ -125,11 +125,14 @@ def make_program(
         return None
     kinds: Sequence[str]
     if isinstance(answer, Nearest) and answer.of_codes:
-        kinds, missing = ENTRY_KINDS, []
+        kinds = ENTRY_KINDS
+        missing = []
     elif index.primary:
-        kinds, missing = table.kinds, [_plain(v) for v in table.missing]
+        kinds = table.kinds
+        missing = [_plain(v) for v in table.missing]
     else:
-        kinds, missing = tuple(table.kinds[p] for p in index.stored), []
+        kinds = tuple(table.kinds[p] for p in index.stored)
+        missing = []
     shape = _encode([kinds, missing, conditions, *answered])
     parameters = row_tuple(gen, values)
     value_kinds = [v.type.kind for v in values] + ["bytes", "int"] * isinstance(answer, Nearest)
@@ -202,7 +205,8 @@ class _Writer:
     """Serializes expressions. With `extended` it may use the nodes of cluster version 6, and values that can fail."""
 
     def __init__(self, layout: dict[int, int], *, extended: bool) -> None:
-        self._layout, self._extended = layout, extended
+        self._layout = layout
+        self._extended = extended
         self.values: list[Expr] = []
         self.since = Since.PUSHDOWN
 
@@ -248,7 +252,8 @@ class _Writer:
         return list(node)
 
     def _call(self, expr: Call) -> Any:
-        args, arg_types = list(map(self.write, expr.args)), [a.type for a in expr.args]
+        args = list(map(self.write, expr.args))
+        arg_types = [a.type for a in expr.args]
         if expr.cast:
             if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
                 raise NotExpressible
@@ -370,7 +375,8 @@ def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanRe
     if answer:
         return compile_reducer(kinds, missing, conditions, answer[0], _read)
     gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
-    gen.by_column, gen.may_yield = True, False
+    gen.by_column = True
+    gen.may_yield = False
     source = gen.condition(conditions)
     lines = ["def make(p):", *(f"    {line}" for line in gen.preamble)]
     lines += [

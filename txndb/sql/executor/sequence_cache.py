@@ -63,7 +63,9 @@ class Counter(msgspec.Struct, frozen=True):
         if isinstance(found, dict):
             return msgspec.convert(found, Counter)
         taken, shift, called = (found, 0, found > 0) if isinstance(found, int) else found
-        step, low, high = sequence.increment, sequence.lowest, sequence.max_value
+        step = sequence.increment
+        low = sequence.lowest
+        high = sequence.max_value
         value = sequence.start + shift + (taken - called) * step
         beyond = value - high if step > 0 else low - value
         if sequence.cycle and beyond > 0:
@@ -185,11 +187,13 @@ class SequenceCache:
     async def next_value(self, sequence: SequenceDesc, committed: SequenceDesc) -> int:
         """Return the next value, after renewing the lease or taking a block. `committed` is the sequence without the
         transaction's own DDL."""
-        block, definition = self._blocks[sequence.id], _definition(sequence)
+        block = self._blocks[sequence.id]
+        definition = _definition(sequence)
         async with block.lock:
             if (value := self.cached_value(sequence)) is not None:
                 return value
-            began_us, recalls = self._monotonic_us(), block.recalls
+            began_us = self._monotonic_us()
+            recalls = block.recalls
             if not (
                 block.is_left(definition) and await self._is_listed(sequence) and block.is_left(definition)
             ):
@@ -198,9 +202,12 @@ class SequenceCache:
                 values = await self._take_values(sequence, committed, size)
                 if block.recalls != recalls:  # a setval() may have come after the block was taken
                     return values[0]
-                block.values, block.used, block.definition = values, 0, definition
+                block.values = values
+                block.used = 0
+                block.definition = definition
                 block.taken_us = self._monotonic_us()
-            block.lease_end_us, block.leased = began_us + LEASE_US, (sequence, block.used + 1)
+            block.lease_end_us = began_us + LEASE_US
+            block.leased = (sequence, block.used + 1)
             return block.take()
 
     def renewals(self) -> list[Coroutine[Any, Any, None]]:
@@ -214,7 +221,8 @@ class SequenceCache:
 
     async def _renew(self, block: _Block, sequence: SequenceDesc) -> None:
         async with block.lock:
-            began_us, block.leased = self._monotonic_us(), (sequence, block.used)
+            began_us = self._monotonic_us()
+            block.leased = (sequence, block.used)
             with suppress(TxndbError):  # `nextval` tries again, and reports the error
                 if await self._is_listed(sequence):
                     block.lease_end_us = began_us + LEASE_US
@@ -271,8 +279,10 @@ class SequenceCache:
 
     async def _take_values(self, sequence: SequenceDesc, committed: SequenceDesc, count: int) -> range:
         async def take(txn: Txn) -> range:
-            counter, me = await self._locked(txn, sequence, Lock.EXCLUSIVE), self._node()
-            values, holders = counter.next_values(sequence, count), counter.holders
+            counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
+            me = self._node()
+            values = counter.next_values(sequence, count)
+            holders = counter.holders
             if _turns_back(values, counter, committed):
                 raise FeatureNotSupportedError(
                     f'sequence "{sequence.name}" cannot turn back before its ALTER SEQUENCE is committed',

@@ -38,7 +38,8 @@ class SequenceState:
     def record(self) -> None:
         """Remember the values that are drawn from now on, unless that has begun already."""
         if self._drawn is None:
-            self._drawn, self._replayed = [], 0
+            self._drawn = []
+            self._replayed = 0
 
     def rewind(self) -> None:
         """Hand out the remembered values again."""
@@ -60,7 +61,8 @@ class SequenceState:
         return rowids
 
     def nextval(self, sequence: SequenceDesc) -> int:
-        drawn, at = self._drawn, self._replayed
+        drawn = self._drawn
+        at = self._replayed
         if drawn is not None and at < len(drawn) and drawn[at][0] == sequence.id:
             value: int | None = drawn[at][1]
         else:
@@ -107,7 +109,8 @@ def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -
 
 
 def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
-    sequence, info = _sequence(context, oid, UPDATE + USAGE * (function == "nextval")), context.info
+    sequence = _sequence(context, oid, UPDATE + USAGE * (function == "nextval"))
+    info = context.info
     if info.parameters is not None and info.parameters.show("transaction_read_only") == "on":
         temporary = context.catalog.schema(info.temporary, info.database_id)
         if temporary is None or temporary.id != sequence.schema_id:

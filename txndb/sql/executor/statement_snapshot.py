@@ -97,12 +97,14 @@ class StatementSnapshot:
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
         """Scan with a new request for each page, because the consumer may write between pages."""
-        left, table = limit or sys.maxsize, start
+        left = limit or sys.maxsize
+        table = start
         while left and start < end:
             wanted = min(left, PAUSE_ROWS)
             pages = self.below.scan(start, end, lock=lock, limit=wanted, reverse=reverse, program=program)
             found = [pair async for page in pages for pair in page]
-            low, high = start, end
+            low = start
+            high = end
             if len(found) == wanted:
                 low, high = (found[-1][0], end) if reverse else (start, found[-1][0] + b"\0")
             start, end = (start, low) if reverse else (high, end)

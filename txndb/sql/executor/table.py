@@ -84,7 +84,8 @@ class IndexCodec:
         pk = table.primary.columns
         full = (*index.columns, *pk)
         directions = (*index.descending, *(False for _ in pk))
-        full_kinds, full_pads = [key_kinds[p] for p in full], [p in pads for p in full]
+        full_kinds = [key_kinds[p] for p in full]
+        full_pads = [p in pads for p in full]
         taken: dict[str, Any] = {"positions": full, "padded": full_pads, "forms": [forms[p] for p in full]}
         self.full_key = key_encoder(full_kinds, directions, self.prefix, **taken, sharding=sharding)
         """Encodes a row's indexed columns and primary key columns."""
@@ -137,7 +138,8 @@ class IndexCodec:
 
     def normalize_at(self, at: int, value: Any) -> Any:
         """One value, which is not NULL, as the key column at that place holds it."""
-        value, form = _strip(value) if self.pads[at] else value, self.forms[at]
+        value = _strip(value) if self.pads[at] else value
+        form = self.forms[at]
         return value if form is None else form(value)
 
     @property
@@ -192,7 +194,9 @@ class TableCodec:
             row_codec(kinds[:stored], missing[:stored]),
         )
         decode_page = page_decoder(kinds[:stored], decode)
-        self.encode, self.decode, self.decode_page = encode_row, decode, decode_page
+        self.encode = encode_row
+        self.decode = decode
+        self.decode_page = decode_page
         if virtual := (None,) * (self.width - stored):
             self.encode = lambda row: encode_row(row[:stored])
             self.decode = lambda data: decode(data) + virtual

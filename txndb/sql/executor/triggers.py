@@ -69,7 +69,9 @@ class Triggers:
         rows: bool = True,
     ) -> None:
         self._routines = routines_of(x.env)
-        self._table, self._event, self._assigned = table, event, tuple(assigned)
+        self._table = table
+        self._event = event
+        self._assigned = tuple(assigned)
         if x.changed is None:
             x.changed = []  # so that the end-of-statement checks run
         if x.work.triggers is None:
@@ -129,7 +131,8 @@ class Triggers:
             return new or old
         if new is not None and self._generated:  # they are computed after the triggers
             new = tuple(None if at in self._generated else value for at, value in enumerate(new))
-        was, record = self._record(old), self._record(new)
+        was = self._record(old)
+        record = self._record(new)
         for trigger in self.before_rows:
             for firing in self._due((trigger,), record, was):
                 returned = self._routines.fire(firing)

@@ -36,7 +36,8 @@ def _code_type(size: int) -> Any:
 
 def quantize(vector: Array, largest: int = CODE_MAX) -> bytes:
     """Return the code of a vector, with elements up to `largest` in size."""
-    np, wide = numpy(), vector.astype(float)
+    np = numpy()
+    wide = vector.astype(float)
     scale = float(np.abs(wide).max()) / largest
     return bytes(np.array(scale, "<f4").tobytes() + np.rint(wide / (scale or 1)).astype("i1").tobytes())
 
@@ -74,14 +75,16 @@ class VectorCodec(EntryCodec):
     @cached_property
     def _unpacked(self) -> tuple[Array, Array, Array]:
         scales, matrix = _unpack(self._centroids)
-        scales, wide = scales.astype(float), matrix.astype(float)
+        scales = scales.astype(float)
+        wide = matrix.astype(float)
         squares = 0 if is_angular(self.index) else scales * scales * (wide * wide).sum(axis=1)
         is_exact = self._dimensions * CODE_MAX * CENTROID_CODE_MAX < 2**24
         return matrix if is_exact else wide, 2 * scales, squares
 
     def _remoteness(self, code: bytes) -> Array:
         """Return a number for each list that grows with the distance of its centroid from a vector."""
-        (matrix, factors, squares), (scale, elements) = self._unpacked, _unpack([code])
+        (matrix, factors, squares) = self._unpacked
+        (scale, elements) = _unpack([code])
         return squares - factors * float(scale[0]) * (matrix @ elements[0])
 
     def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:

@@ -214,7 +214,8 @@ class RowWriter:
         """New rows, unless one of their keys exists; `after` is the error of the next one."""
         txn = txn_of(x)
         codec = self.codec
-        key_of, secondary = codec.key_of, codec.secondary
+        key_of = codec.key_of
+        secondary = codec.secondary
         keys: list[bytes] = []
         entries: list[list[Write]] = []
         for first in range(0, len(rows), CHANGED_AT_ONCE):
@@ -294,7 +295,8 @@ class RowWriter:
             old, new = await self.with_index_values(txn_of(x), old, new)
         if in_place:
             txn = txn_of(x)
-            key_of, encode = self.codec.key_of, self.codec.encode
+            key_of = self.codec.key_of
+            encode = self.codec.encode
             for i, row in enumerate(new):
                 if i and not i % CHANGED_AT_ONCE:
                     await asyncio.sleep(0)
@@ -443,7 +445,8 @@ def _replace(
             elif index.holds(after):
                 puts.append(codec.entry(index, after))
             continue
-        had, entry = codec.entry(index, before), codec.entry(index, after)
+        had = codec.entry(index, before)
+        entry = codec.entry(index, after)
         if had == entry:
             continue
         if had[0] != entry[0]:
@@ -451,7 +454,8 @@ def _replace(
         puts.append(entry)
     for derived in codec.derived:
         if not _untouched(before, after, derived.written):
-            old, new = derived.keys(before), derived.keys(after)
+            old = derived.keys(before)
+            new = derived.keys(after)
             deletes += [key for key in old if key not in new]
             puts += [pair for pair in new.items() if old.get(pair[0]) != pair[1]]
 
@@ -466,7 +470,8 @@ def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:
 
 async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
     """The numbers of the rows whose primary key changes."""
-    primary, key_of = codec.table.primary.columns, codec.key_of
+    primary = codec.table.primary.columns
+    key_of = codec.key_of
     moved: set[int] = set()
     async for piece in in_turns(len(new)):
         moved.update(
@@ -492,13 +497,15 @@ async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved:
     steps: list[tuple[bytes, bytes | None, int, IndexCodec]] = []
     async for piece in in_turns(len(new)):
         for i in piece:
-            before, after = old[i], new[i]
+            before = old[i]
+            after = new[i]
             if i in moved:
                 steps.append((codec.key_of(before), codec.key_of(after), i, codec.primary))
             for index in unique:
                 if _untouched(before, after, index.keyed):
                     continue
-                had, key = codec.entry(index, before)[0], codec.entry(index, after)[0]
+                had = codec.entry(index, before)[0]
+                key = codec.entry(index, after)[0]
                 if had != key:
                     wanted = key if index.is_alone(after) else None
                     steps.append((had, wanted, i, index))

@@ -21,7 +21,9 @@ _OPERATIONS = {
 
 def describe_columnar(query: lo.Logical, printer: ExprPrinter, scans: ScanDescriber) -> Node:
     """Return the node of a part, and let the printer learn its columns."""
-    relations, filters, operations = [], [], dict[str, None]()
+    relations = []
+    filters = []
+    operations = dict[str, None]()
 
     def visit(node: lo.Logical) -> None:
         if isinstance(node, lo.Apply):

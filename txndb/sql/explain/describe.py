@@ -53,7 +53,8 @@ class PlanDescriber:
         } | plan.widths
         self._ctes: dict[int, Node] = {}
         self._recursions: dict[int, str] = {}
-        self._subplan_numbers, self._init_plan_params = count(1), count()
+        self._subplan_numbers = count(1)
+        self._init_plan_params = count()
 
     def tree(self) -> Node:
         """Return the root node, with the CTEs as its init plans."""
@@ -108,17 +109,24 @@ class PlanDescriber:
     # --- statements that write
 
     def _modification(self, plan: ph.ModifyPlan) -> Node:
-        rows, scans, name = ph.rows_of(plan), self._scans, plan.table.name
+        rows = ph.rows_of(plan)
+        scans = self._scans
+        name = plan.table.name
         if isinstance(plan, ph.InsertPlan):
-            operation, alias, below = "Insert", scans.unique_alias(name), self._whole(rows)
+            operation = "Insert"
+            alias = scans.unique_alias(name)
+            below = self._whole(rows)
         else:
             operation = "Delete" if isinstance(plan, ph.DeletePlan) else "Merge" if plan.actions else "Update"
             below = self._node(rows, [column for column in _columns(rows) if self._is_shown(plan, column)])
             alias = scans.alias_of.get(next(iter(plan.layout), 0), name)
         scans.name_columns(plan.table, alias, plan.layout)
         node = scans.on_table(operation, plan.table, alias)
-        node.type, node.properties["Operation"] = "ModifyTable", operation
-        node.operator, node.startup_cost, node.cost = plan, rows.startup_cost, rows.cost
+        node.type = "ModifyTable"
+        node.properties["Operation"] = operation
+        node.operator = plan
+        node.startup_cost = rows.startup_cost
+        node.cost = rows.cost
         node.rows = 0.0 if plan.returning is None else rows.rows
         if isinstance(plan, ph.InsertPlan) and plan.conflict is not None:
             indexes = (plan.table.primary, *plan.table.indexes)
@@ -145,12 +153,14 @@ class PlanDescriber:
         return node
 
     def _filter(self, operator: ph.FilterRows, wanted: Wanted) -> Node:
-        node, conditions = self._input(operator.input, wanted, operator.conditions), operator.conditions
+        node = self._input(operator.input, wanted, operator.conditions)
+        conditions = operator.conditions
         if not any(columns_of(one) or is_volatile(one) for one in conditions):
             details = {"One-Time Filter": self._condition(conditions)}
             return Node("Result", details=details, children=[] if details == _NEVER else [node])
         if node.type in _CANNOT_FILTER:
-            item, below = self._scans.from_item(operator.input), node
+            item = self._scans.from_item(operator.input)
+            below = node
             node = self._scans.on("Subquery Scan", "", "", (item and item.alias) or "subquery")
             node.attach(below, "Subquery")
         bare = self._scans.bare_columns(operator.input) if node.type.endswith("Scan") else None
@@ -163,7 +173,8 @@ class PlanDescriber:
         return node
 
     def _subquery(self, operator: ph.ApplyRows, wanted: Wanted) -> Node:
-        printer, first_slot = self._printer, operator.input.width
+        printer = self._printer
+        first_slot = operator.input.width
         if operator.first is not None:
             printer.outer_params[operator.first] = f"${next(self._init_plan_params)}"
         node = self._input(operator.input, wanted, (column for column, _ in operator.outer))
@@ -182,7 +193,8 @@ class PlanDescriber:
             text = printer.outer_params.get(operator.first or 0) or f"${next(self._init_plan_params)}"
             node.attach(subplan, "InitPlan", f"InitPlan {number} (returns {text})")
         if operator.keyed is not None:
-            hashed, other = self._whole(operator.keyed.subplan), next(self._subplan_numbers)
+            hashed = self._whole(operator.keyed.subplan)
+            other = next(self._subplan_numbers)
             node.attach(hashed, "SubPlan", f"SubPlan {other}")
             text = f"(alternatives: SubPlan {number} or hashed SubPlan {other})"
         for column_id in (i for i, slot in operator.layout.items() if slot >= first_slot):
@@ -203,7 +215,8 @@ class PlanDescriber:
     def _hierarchy(self, operator: ph.AppendRows, wanted: Wanted) -> Node:
         scans = self._scans
         alias = scans.parent_alias = scans.unique_alias(operator.alias)
-        node, kept = Node("Append"), self._unpruned(operator)
+        node = Node("Append")
+        kept = self._unpruned(operator)
         for table_id, member in zip(operator.table_ids, operator.members, strict=True):
             if table_id in kept:
                 node.attach(self._node(member, wanted), "Member")
@@ -264,7 +277,8 @@ class PlanDescriber:
                 f"batch of {self._printer.text(operator.left_keys[0], ())}"
             )
         right = self._input(operator.right, wanted, operator.conditions, operator.right_keys)
-        keys, others = self._equalities(operator), {"Join Filter": self._condition(operator.conditions)}
+        keys = self._equalities(operator)
+        others = {"Join Filter": self._condition(operator.conditions)}
         if isinstance(operator, ph.BatchedJoin):
             return _join_node("Nested Loop", operator.kind, left, right, {"Batched Cond": keys} | others)
         if isinstance(operator, ph.MergeJoin):
@@ -282,7 +296,8 @@ class PlanDescriber:
         return _join_node("Nested Loop", operator.kind, left, rows.estimated_as(operator.right), details)
 
     def _lookup_join(self, operator: ph.LookupJoin, wanted: Wanted) -> Node:
-        scan, first_slot = operator.inner, operator.left.width
+        scan = operator.inner
+        first_slot = operator.left.width
         left = self._input(operator.left, wanted, operator.conditions, scan.bounds.exprs())
         slots = {slot: Col(UNKNOWN, column_id) for column_id, slot in scan.layout.items()}
         own = {i: slots[slot - first_slot] for i, slot in operator.layout.items() if slot >= first_slot}
@@ -299,7 +314,8 @@ class PlanDescriber:
         below = self._input(operator.input, operator.keys, operator.aggregates)
         title, strategy = ("GroupAggregate", "Sorted") if operator.ordered else ("HashAggregate", "Hashed")
         if not operator.keys:
-            title, strategy = "Aggregate", "Plain"
+            title = "Aggregate"
+            strategy = "Plain"
         details = {"Group Key": self._printer.texts(operator.keys)}
         self._define(operator, (*operator.keys, *operator.aggregates))
         return Node("Aggregate", title, {"Strategy": strategy, "Partial Mode": "Simple"}, details, [below])

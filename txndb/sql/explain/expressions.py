@@ -63,7 +63,8 @@ class ExprPrinter:
         self.outer_params: dict[int, str] = {}
         self.qualifies = qualifies
         """Whether the conditions and keys of nodes other than scans have qualified names."""
-        self._values, self._env = values, env
+        self._values = values
+        self._env = env
 
     def name(self, column_id: int, alias: str, name: str) -> None:
         """Learn of a column of a relation."""

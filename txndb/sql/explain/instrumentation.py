@@ -45,7 +45,8 @@ class Meter:
 
     async def timed(self, work: Awaitable[T], *, is_startup: bool) -> T:
         """Count the time of a step, and the ranges that it reads outside other measured operators."""
-        outer, began_us = RANGES_READ.get(), self._now_us()
+        outer = RANGES_READ.get()
+        began_us = self._now_us()
         RANGES_READ.set(self.actual.ranges)
         try:
             return await work
@@ -180,7 +181,9 @@ class Instrumentation(Builder):
         """The scan's rows never reach this node, so the leaseholders count them with one more aggregate."""
         spec = functions.resolve_aggregate("count", [])
         counting = replace(node, aggregates=(*node.aggregates, Aggregate(spec.result, "count", (), spec)))
-        scan, whole, counted = self._meter(node.input), self._meter(node).actual, Actual()
+        scan = self._meter(node.input)
+        whole = self._meter(node).actual
+        counted = Actual()
 
         def without_count(rows: Sequence[Row], *_: object) -> Rows:
             counted.rows += sum(row[-1] for row in rows)
@@ -194,7 +197,9 @@ class Instrumentation(Builder):
         return Project(super().build(counting), without_count)
 
     def _measure_lookups(self, node: ph.LookupJoin, join: LookupJoin) -> None:
-        inner, whole, left = self._meter(node.inner), self._meter(node).actual, self._meter(node.left).actual
+        inner = self._meter(node.inner)
+        whole = self._meter(node).actual
+        left = self._meter(node.left).actual
         inner.actual.ranges = whole.ranges
         join.pairing = _CountingPairing(**asdict(join.pairing), plain=join.pairing, actual=inner.actual)
         self._derivations.append(lambda: inner.take_time(whole, left.total_us))
@@ -208,7 +213,9 @@ class Instrumentation(Builder):
                 combination.members[at] = self._meter(member).operator(built)
 
     def _measure_search(self, node: ph.IndexScan, scan: InvertedScan) -> None:
-        search, whole, fetches = self._meter(node.search), self._meter(node).actual, Meter(self._now_us)
+        search = self._meter(node.search)
+        whole = self._meter(node).actual
+        fetches = Meter(self._now_us)
         scan.fetcher = _MeasuredFetcher(scan.fetcher, fetches)
 
         def derive() -> None:

@@ -51,13 +51,16 @@ class Node(msgspec.Struct, eq=False):
 
     def estimated_as(self, operator: Physical) -> Node:
         """Make this node stand for the rows and costs of an operator."""
-        self.operator, self.rows = operator, operator.rows
-        self.startup_cost, self.cost = operator.startup_cost, operator.cost
+        self.operator = operator
+        self.rows = operator.rows
+        self.startup_cost = operator.startup_cost
+        self.cost = operator.cost
         return self
 
     def attach(self, child: Node, relationship: str, subplan_name: str = "") -> None:
         """Add a child. Init plans stand before the inputs, and subplans after them."""
-        child.relationship, child.subplan_name = relationship, subplan_name
+        child.relationship = relationship
+        child.subplan_name = subplan_name
         init_plans = (at for at, one in enumerate(self.children) if one.relationship != "InitPlan")
         end = len(self.children)
         self.children.insert(next(init_plans, end) if relationship == "InitPlan" else end, child)

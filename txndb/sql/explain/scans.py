@@ -22,7 +22,8 @@ class ScanDescriber:
     def __init__(
         self, plan: ph.Plan, printer: ExprPrinter, schema_of: Callable[[TableDesc], str] | None
     ) -> None:
-        self._printer, self._schema_of = printer, schema_of
+        self._printer = printer
+        self._schema_of = schema_of
         self._items = {column.id: item for item in reversed(plan.from_items) for column in item.columns}
         """The innermost FROM item that has each column."""
         self._aliases: set[str] = set()
@@ -92,9 +93,11 @@ class ScanDescriber:
 
     def function_scan(self, scan: ph.FunctionRows) -> Node:
         """Describe the scan of a set-returning function."""
-        name, text = scan.name, f"{scan.name}({', '.join(self._printer.texts(scan.args))})"
+        name = scan.name
+        text = f"{scan.name}({', '.join(self._printer.texts(scan.args))})"
         if name == CATALOG_ROWS and isinstance(scan.args[0], Call):
-            name, text = scan.args[0].name, self._printer.text(scan.args[0])
+            name = scan.args[0].name
+            text = self._printer.text(scan.args[0])
         node = self.derived("Function Scan", "Function Name", name, scan)
         if self._schema_of is not None and not scan.lockstep:
             node.details["Function Call"] = text
@@ -104,7 +107,8 @@ class ScanDescriber:
 
     def table_scan(self, scan: ph.IndexScan) -> Node:
         """Describe the scan of a table."""
-        table, alias = scan.table, self.unique_alias(self.parent_alias or scan.alias)
+        table = scan.table
+        alias = self.unique_alias(self.parent_alias or scan.alias)
         positions = {col.id: column.position for col, column in zip(scan.columns, table.columns, strict=True)}
         self.name_columns(table, alias, positions)
         is_primary = scan.index.id == table.primary.id
@@ -127,7 +131,8 @@ class ScanDescriber:
             node.details["Merged Buckets"] = scan.index.buckets
         bare = self.bare_columns(scan)
         if search := scan.nearest:
-            vector, query = self._printer.text(search.vector, bare), self._value(search.query)
+            vector = self._printer.text(search.vector, bare)
+            query = self._value(search.query)
             node.details["Order By" if search.index else "Nearest"] = f"({vector} {search.operator} {query})"
         node.details["Filter"] = conjunction(self._printer.text(one, bare) for one in scan.filters)
         node.details["Scan Limit"] = " + ".join(self._printer.texts(scan.limit))

@@ -89,7 +89,8 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
         )
-    sizes_a, sizes_b = _dimensions(a), _dimensions(b)
+    sizes_a = _dimensions(a)
+    sizes_b = _dimensions(b)
     if sizes_a[1:] == sizes_b[1:]:
         return with_bounds(a + b, lower_bounds(a))
     if sizes_a[1:] == sizes_b:
@@ -209,7 +210,8 @@ def slicer(pattern: Pattern) -> Callable[..., list[Any]]:
         for at, (first, last) in enumerate(own):
             low, high = wanted[at] if at < len(wanted) else (first, last)
             assert low is not None and high is not None and first is not None and last is not None
-            low, high = max(low, first), min(high, last)
+            low = max(low, first)
+            high = min(high, last)
             if low > high:
                 return []
             bounds.append((low - first, high - first + 1))
@@ -226,7 +228,8 @@ def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
         )
-    before, after = max(first - low, 0), max(high - first - len(value) + 1, 0)
+    before = max(first - low, 0)
+    after = max(high - first - len(value) + 1, 0)
     return [None] * before + list(value) + [None] * after, min(low, first)
 
 
@@ -360,7 +363,9 @@ def _position(key: Key, value: list[Any] | None, item: Any, start: int | None = 
         return None
     if start is None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "initial position must not be null")
-    wanted, first, low = key(item), max(start, 1) - 1, lower_bounds(value)[0]
+    wanted = key(item)
+    first = max(start, 1) - 1
+    low = lower_bounds(value)[0]
     return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
 
 
@@ -420,7 +425,9 @@ def _subscripts(
         yield from zip(reversed(found) if reverse else found)
 
 
-_ARRAY, _ITEM, _INTEGERS = ANYCOMPATIBLEARRAY, ANYCOMPATIBLE, array_of(INT4)
+_ARRAY = ANYCOMPATIBLEARRAY
+_ITEM = ANYCOMPATIBLE
+_INTEGERS = array_of(INT4)
 _non_strict = partial(Function, strict=False)
 BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("||", (_ARRAY, _ARRAY), _ARRAY, concatenate, strict=False),

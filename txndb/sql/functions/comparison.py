@@ -80,11 +80,13 @@ def _with_timestamptz(symbol: str, test: Test, local: SqlType, cast: Implementat
 
 def _operators(symbol: str, word: str) -> Iterator[Operator]:
     """Yield one comparison for all types. Values that Python compares correctly are compared without a call."""
-    test, sign = getattr(op, word), {"=": "==", "<>": "!="}.get(symbol, symbol)
+    test = getattr(op, word)
+    sign = {"=": "==", "<>": "!="}.get(symbol, symbol)
     native = f"({{0}} {sign} {{1}})"
     pairs = [*permutations((INT2, INT4, INT8), 2), (NAME, TEXT), (TEXT, NAME), (ANYENUM, ANYENUM)]
     for t in _TYPES:
-        key, template = sort_key(t), _KEY_SOURCES.get(t)
+        key = sort_key(t)
+        template = _KEY_SOURCES.get(t)
         if key is None:
             pairs.append((t, t))
         else:

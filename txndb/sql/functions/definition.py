@@ -56,7 +56,8 @@ def with_text_cast(position: int, fn: Implementation) -> Generic:
         cast = find_cast(types[position], TEXT)
         if cast is None or cast.fn is None:
             return fn
-        convert, start = cast.fn, 1 if cast.needs else 0
+        convert = cast.fn
+        start = 1 if cast.needs else 0
 
         def call(*given: Any) -> Any:
             values = list(given[start:])

@@ -62,7 +62,8 @@ def _jaccard(a: str, b: str) -> float:
 
 def _members_for(type_: SqlType) -> Iterator[Builtin]:
     """Sums depend on the order of rows, so the aggregates have no `combine`."""
-    pair, name = (type_, type_), type_.name
+    pair = (type_, type_)
+    name = type_.name
     for symbol, metric in DISTANCES.items():
         yield Operator(symbol, pair, FLOAT8, partial(distance, symbol))
         if metric != "ip":

@@ -55,7 +55,8 @@ def _citext() -> Iterator[Builtin]:
     yield Function("strpos", (CITEXT, CITEXT), INT4, lambda a, b: strings.strpos(lower(a), lower(b)))
     yield Function("replace", (CITEXT,) * 3, TEXT, lambda a, old, new: strings.join(new, _split(a, old)))
     yield Function("split_part", (CITEXT, CITEXT, INT4), TEXT, _split_part)
-    args, split = (CITEXT, CITEXT, TEXT), _with_flag_i(regexfns.regexp_split_to_array)
+    args = (CITEXT, CITEXT, TEXT)
+    split = _with_flag_i(regexfns.regexp_split_to_array)
     yield Function("translate", args, TEXT, _translate)
     yield Function("regexp_match", args, TEXT_ARRAY, _with_flag_i(regexfns.regexp_match), optional=1)
     yield Function(
@@ -78,7 +79,8 @@ def _real(value: float) -> float:
 
 def _similarity(a: str, b: str) -> float:
     """Return the share of their trigrams that two texts have in common."""
-    ones, others = _trigrams(a), _trigrams(b)
+    ones = _trigrams(a)
+    others = _trigrams(b)
     return _real(len(ones & others) / (len(ones | others) or 1))
 
 
@@ -122,7 +124,8 @@ def _pgcrypto() -> Iterator[Builtin]:
 def _uuid_v1(ctx: EvalContext) -> bytes:
     """Return a version 1 UUID with a random node address."""
     ticks = ctx.now_us() * 10 + 0x01BFBE4F4A0D2000  # from 1582 to 2000, in units of 100 ns
-    clock, node = ctx.random_bytes(2), bytearray(ctx.random_bytes(6))
+    clock = ctx.random_bytes(2)
+    node = bytearray(ctx.random_bytes(6))
     node[0] |= 1  # No real address has the multicast bit.
     head = (ticks & 0xFFFFFFFF, ticks >> 32 & 0xFFFF, ticks >> 48 & 0x0FFF | 0x1000)
     return uuid.UUID(fields=(*head, clock[0] & 0x3F | 0x80, clock[1], int.from_bytes(node, "big"))).bytes

@@ -41,11 +41,14 @@ class Options(NamedTuple):
 
 def _options(text: str) -> Options:
     given: dict[str, Any] = {}
-    at, end = 0, len(text.rstrip(", \t\n"))
+    at = 0
+    end = len(text.rstrip(", \t\n"))
     while at < end:
         if (found := _OPTION.match(text, at)) is None:
             raise sql_error(SqlState.SYNTAX_ERROR, f'invalid parameter list format: "{text}"')
-        name, value, at = found[1].lower(), found[2], found.end()
+        name = found[1].lower()
+        value = found[2]
+        at = found.end()
         if name not in Options._fields:
             raise sql_error(
                 SqlState.INVALID_PARAMETER_VALUE, f'unrecognized headline parameter: "{found[1]}"'
@@ -73,9 +76,11 @@ class _Text:
     """The tokens of a text, of which the hits are those that the query names."""
 
     def __init__(self, oid: int, text: str, query: Query, options: Options) -> None:
-        self._query, self._options = query, options
+        self._query = query
+        self._options = options
         named = [one for one in queries.nodes(query) if isinstance(one, Lexeme)]
-        whole, prefixes = {one.text for one in named}, tuple(one.text for one in named if one.prefix)
+        whole = {one.text for one in named}
+        prefixes = tuple(one.text for one in named if one.prefix)
         self.tokens: list[words.Token] = []
         self._is_hit: list[bool] = []
         for token in words.tokens(oid, text):
@@ -87,7 +92,8 @@ class _Text:
         self._hits = [at for at, is_hit in enumerate(self._is_hit) if is_hit]
         self._words = [0, *accumulate(token.kind in ("word", "number", "markup") for token in self.tokens)]
         self._positions = list(accumulate(token.kind in ("word", "number", "whole") for token in self.tokens))
-        self._last, self._steps = len(self.tokens) - 1, 0
+        self._last = len(self.tokens) - 1
+        self._steps = 0
 
     def _step(self) -> None:
         yield_point()
@@ -132,8 +138,10 @@ class _Text:
 
     def _around(self, first: int, last: int) -> Excerpt:
         """Fit a cover to the wanted length."""
-        least, most = self._options.minwords, self._options.maxwords
-        enough, limit = self._reach(first, least), self._reach(first, most)
+        least = self._options.minwords
+        most = self._options.maxwords
+        enough = self._reach(first, least)
+        limit = self._reach(first, most)
         if self._length(first, last) >= most:
             if limit < last and self._may_end(limit + 1):
                 return first, limit
@@ -167,10 +175,8 @@ class _Text:
         most = self._options.maxwords
         for first, last in sorted(self._pieces(), key=lambda p: (-len(self._hits_in(*p)), self._length(*p))):
             at = bisect_left(chosen, (first, first))
-            low, high = (
-                chosen[at - 1][1] + 1 if at else 0,
-                chosen[at][0] - 1 if at < len(chosen) else self._last,
-            )
+            low = chosen[at - 1][1] + 1 if at else 0
+            high = chosen[at][0] - 1 if at < len(chosen) else self._last
             if first < low or last > high or len(chosen) == self._options.maxfragments:
                 continue
             if (spare := most - self._length(first, last)) > 0:
@@ -182,7 +188,8 @@ class _Text:
 
     def show(self, excerpts: list[Excerpt]) -> str:
         """Join the excerpts. Without any, show the beginning of the text."""
-        options, before = self._options, -1
+        options = self._options
+        before = -1
         parts: list[str] = []
         for first, last in excerpts or [(0, self._reach(0, options.minwords))]:
             parts.append(options.fragmentdelimiter if parts and first > before + 1 else "")

@@ -127,7 +127,9 @@ def _both(symbol: str, name: str, args: Types, result: SqlType, fn: Implementati
 
 
 def _operators() -> Iterator[Builtin]:
-    key, keys, pair = (HSTORE, TEXT), (HSTORE, TEXT_ARRAY), (HSTORE, HSTORE)
+    key = (HSTORE, TEXT)
+    keys = (HSTORE, TEXT_ARRAY)
+    pair = (HSTORE, HSTORE)
     yield from _both("->", "fetchval", key, TEXT, fetch)
     yield from _both("->", "slice_array", keys, TEXT_ARRAY, _fetch_all)
     yield from _both("?", "exist", key, BOOL, lambda value, one: one in load(value))

@@ -64,7 +64,8 @@ def _extract(follow: Implementation, value: str, *steps: str) -> Any:
 
 def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -> Iterator[Builtin]:
     """Declare what json and jsonb have in common. `follow` and `follow_text` implement #> and #>>."""
-    name, finish = t.name, text.canonical if t == JSONB else identity
+    name = t.name
+    finish = text.canonical if t == JSONB else identity
     yield Operator("#>", (t, TEXT_ARRAY), t, follow)
     yield Operator("#>>", (t, TEXT_ARRAY), TEXT, follow_text)
     extract = partial(Function, variadic=TEXT, min_variadic=0, volatility="s")
@@ -84,7 +85,8 @@ def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -
         yield SetFunction(f"{name}_array_elements{suffix}", (t,), result, elements, columns=columns[1:])
     yield SetFunction(f"{name}_object_keys", (t,), TEXT, _keys)
     aggregate = partial(Aggregate, result=t, step=collect, strict=False)
-    items, pairs = partial(build.array_of_items, finish), partial(build.object_of_pairs, finish)
+    items = partial(build.array_of_items, finish)
+    pairs = partial(build.object_of_pairs, finish)
     yield aggregate(f"{name}_agg", (ANYELEMENT,), final=items, prepare="json_agg_transfn")
     yield aggregate(f"{name}_object_agg", (ANY, ANY), final=pairs, prepare="json_object_agg_transfn")
 

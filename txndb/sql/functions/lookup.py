@@ -91,7 +91,8 @@ def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
 
 
 def _choose(name: str, actual: Types, overloads: Sequence[B]) -> B:
-    candidates, oids = _candidates(overloads, len(actual)), tuple(t.oid for t in actual)
+    candidates = _candidates(overloads, len(actual))
+    oids = tuple(t.oid for t in actual)
     try:
         found = next((one for one in candidates if one.args == oids), None) or _best(candidates, oids)
     except AmbiguousError:
@@ -102,7 +103,8 @@ def _choose(name: str, actual: Types, overloads: Sequence[B]) -> B:
 
 
 def _specialize(found: F) -> F:
-    generic, types = found.fn, found.arg_types
+    generic = found.fn
+    types = found.arg_types
     if not isinstance(generic, Generic):
         return found
     needs = found.needs if generic.needs is None else generic.needs(types)
@@ -116,7 +118,8 @@ def resolve_function(name: str, arg_types: Sequence[SqlType]) -> Function:
 
 @lru_cache(maxsize=4096)
 def _resolve_function(name: str, actual: Types) -> Function:
-    overloads, target = FUNCTIONS.get(name, ()), _CAST_NAMES.get(name)
+    overloads = FUNCTIONS.get(name, ())
+    target = _CAST_NAMES.get(name)
     if (
         target is not None
         and len(actual) == 1
@@ -154,7 +157,8 @@ def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
         return _specialize(_choose(name, (*fixed, *[repeated] * count), overloads))
 
     def call(ctx: EvalContext, *values: Any) -> Any:
-        given, items = values[:-1], values[-1]
+        given = values[:-1]
+        items = values[-1]
         if items is not None or name == "format":
             items = elements(items or [])
         if items is None or (one.strict and (None in given or None in items)):
@@ -162,7 +166,8 @@ def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
         found = with_count(len(items))
         return found.fn(ctx, *given, *items) if found.needs else found.fn(*given, *items)
 
-    types, volatility = (*fixed, array_of(repeated)), volatility_of(one, "session")
+    types = (*fixed, array_of(repeated))
+    volatility = volatility_of(one, "session")
     return Function(name, types, one.result, call, strict=False, needs="session", volatility=volatility)
 
 
@@ -198,7 +203,8 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
     if name in _DISTINCT:
         return _distinct(name, resolve_operator("=", left or UNKNOWN, right or UNKNOWN))
     actual = tuple(t for t in (left, right) if t is not None)
-    candidates, oids = _candidates(OPERATORS.get(name, ()), len(actual)), tuple(t.oid for t in actual)
+    candidates = _candidates(OPERATORS.get(name, ()), len(actual))
+    oids = tuple(t.oid for t in actual)
     known = tuple(oid for oid in oids if oid != UNKNOWN.oid)
     exact = known * len(oids) if len(known) == 1 else oids  # An untyped operand first takes the other's type.
     try:
@@ -224,7 +230,8 @@ def _collated(found: Operator, actual: Types) -> Operator:
     """Make a comparison of texts, or of rows with texts, follow the collation of its operands."""
     if found.name not in WORDS:
         return found
-    test, operand = getattr(operator, WORDS[found.name]), actual[0]
+    test = getattr(operator, WORDS[found.name])
+    operand = actual[0]
     for row in (one for one in actual if any(field.ordering for _, field in one.fields)):
         return replace(found, fn=partial(compare_records, test, sort_key(row) or identity))
     if operand.ordering is None or not found.arg_types[0].sorts_by_collation:
@@ -243,7 +250,8 @@ def _infix(name: str, left: SqlType | None, right: SqlType | None) -> str:
 
 def _distinct(name: str, equal: Operator) -> Operator:
     """Make IS [NOT] DISTINCT FROM, which treats NULL as a value, out of an equality operator."""
-    fn, negated = equal.fn, name == _DISTINCT[0]
+    fn = equal.fn
+    negated = name == _DISTINCT[0]
 
     def compare(a: Any, b: Any) -> bool:
         return (a is b if a is None or b is None else fn(a, b)) is not negated

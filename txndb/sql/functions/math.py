@@ -59,13 +59,18 @@ def _cosine_below_60(x: float) -> float:
 
 def _sind_cosd(degrees: float) -> tuple[float, float]:
     """Return the sine and the cosine, computed in the first quadrant."""
-    x, sine_sign, cosine_sign = math.fmod(degrees, 360.0), 1, 1
+    x = math.fmod(degrees, 360.0)
+    sine_sign = 1
+    cosine_sign = 1
     if x < 0:
-        x, sine_sign = -x, -1
+        x = -x
+        sine_sign = -1
     if x > 180:
-        x, sine_sign = 360 - x, -sine_sign
+        x = 360 - x
+        sine_sign = -sine_sign
     if x > 90:
-        x, cosine_sign = 180 - x, -1
+        x = 180 - x
+        cosine_sign = -1
     sine = _sine_below_30(x) if x <= 30 else _cosine_below_60(90 - x)
     cosine = _cosine_below_60(x) if x <= 60 else _sine_below_30(90 - x)
     return sine_sign * sine, cosine_sign * cosine
@@ -130,7 +135,9 @@ def _width_bucket(fraction: Callable[[Any, Any, Any, int], int]) -> Callable[[An
 
 def _float_fraction(operand: float, low: float, high: float, count: int) -> int:
     if math.isinf(high - low):
-        operand, low, high = operand / 2, low / 2, high / 2
+        operand = operand / 2
+        low = low / 2
+        high = high / 2
     return int(count * ((operand - low) / (high - low)))
 
 

@@ -16,7 +16,9 @@ from txndb.sqlstate import SqlState
 COST_MAX: Final = 12
 """A hash cannot pause. At this cost it holds the event loop for a quarter of a second, and each step doubles that."""
 MD5_BYTES_MAX: Final = 4096
-_UPPER, _LOWER, _DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ", "abcdefghijklmnopqrstuvwxyz", "0123456789"
+_UPPER = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+_LOWER = "abcdefghijklmnopqrstuvwxyz"
+_DIGITS = "0123456789"
 _MD5_ALPHABET: Final = f"./{_DIGITS}{_UPPER}{_LOWER}"
 _BCRYPT_ALPHABET: Final = f"./{_UPPER}{_LOWER}{_DIGITS}"
 _TO_BCRYPT: Final = str.maketrans(f"{_UPPER}{_LOWER}{_DIGITS}+/", _BCRYPT_ALPHABET, "=")

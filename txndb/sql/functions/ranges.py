@@ -85,7 +85,8 @@ def _multirange(element: SqlType, single: SqlType, t: SqlType) -> Iterator[Built
 
 def _builtins() -> Iterator[Builtin]:
     for multirange_oid, range_oid in MULTIRANGES.items():
-        element, single = type_by_oid(RANGE_ELEMENTS[range_oid]), type_by_oid(range_oid)
+        element = type_by_oid(RANGE_ELEMENTS[range_oid])
+        single = type_by_oid(range_oid)
         yield from _range(element, single)
         yield from _multirange(element, single, type_by_oid(multirange_oid))
 

@@ -66,7 +66,8 @@ def _float_moments_step(state: State, value: float) -> State:
             state[2] = math.nan
     elif not math.isfinite(value):
         state[2] = math.nan
-    state[0], state[1] = count, total
+    state[0] = count
+    state[1] = total
     return state
 
 
@@ -102,9 +103,11 @@ def _dispersion(name: str, *aliases: str, sample: bool, root: bool) -> Iterator[
 def _regression_step(state: State, y: float, x: float) -> State:
     """The state is [N, sum of X, Sxx, sum of Y, Syy, Sxy], as in PostgreSQL's float8_regr_accum."""
     count = state[0] + 1
-    sum_x, sum_y = state[1] + x, state[3] + y
+    sum_x = state[1] + x
+    sum_y = state[3] + y
     if count > 1:
-        dx, dy = x * count - sum_x, y * count - sum_y
+        dx = x * count - sum_x
+        dy = y * count - sum_y
         scale = 1.0 / (count * state[0])
         state[2] += dx * dx * scale
         state[4] += dy * dy * scale
@@ -120,7 +123,9 @@ def _regression_step(state: State, y: float, x: float) -> State:
             state[2] = state[5] = math.nan
         if not math.isfinite(y):
             state[4] = state[5] = math.nan
-    state[0], state[1], state[3] = count, sum_x, sum_y
+    state[0] = count
+    state[1] = sum_x
+    state[3] = sum_y
     return state
 
 

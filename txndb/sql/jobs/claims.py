@@ -79,7 +79,8 @@ class JobRegistry:
     def claim(self, record: JobRecord) -> Claim:
         """Give a record this node's claim, which is valid once the record has been written."""
         record.run += 1
-        record.node, record.incarnation = self.host.node, self.host.incarnation
+        record.node = self.host.node
+        record.incarnation = self.host.incarnation
         record.modified_us = self.wall_us()
         record.expires_us = record.modified_us + self.kv.limits.job_claim_us
         return Claim(self, record)
@@ -125,7 +126,8 @@ class Claim:
         self._kv = registry.kv
         self.record = record
         """The record as it was when the job was claimed."""
-        self.id, self.run = record.id, record.run
+        self.id = record.id
+        self.run = record.run
         self.progress: Callable[[], tuple[float | None, str]] = lambda: (record.fraction, "")
         """Returns the fraction that is done and the running status, which are stored with each renewal."""
         self._is_lost = False
@@ -180,7 +182,8 @@ class Claim:
 
     async def save_checkpoint(self, checkpoint: msgspec.Struct, number: int = 0) -> None:
         """Store a checkpoint in place of the one with the same number."""
-        key, row = state_key(self.id, FIRST_CHECKPOINT_SLOT + number), msgspec.msgpack.encode(checkpoint)
+        key = state_key(self.id, FIRST_CHECKPOINT_SLOT + number)
+        row = msgspec.msgpack.encode(checkpoint)
         await self.update(lambda txn, _: txn.put(key, row))
 
     async def read_checkpoints(self, kind: type[T]) -> list[T]:
@@ -206,7 +209,8 @@ class Claim:
         """Give up the claim. After an error, the job is adopted later the more often it has run."""
 
         def clear(_txn: Txn, record: JobRecord) -> None:
-            record.node, record.expires_us = 0, 0
+            record.node = 0
+            record.expires_us = 0
             record.running_status = f"retrying after: {JobError.of(error).message}" if error else ""
             if error:
                 record.expires_us = record.modified_us + min(RETRY_DELAY_MAX_US, 250_000 << self.run)

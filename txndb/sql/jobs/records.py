@@ -202,7 +202,9 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
     if record.type is JobType.BACKUP:
         txn.delete(job_hold_key(record.id))
     txn.delete(id_key(ACTIVE_JOBS, record.id))
-    record.status, record.error, record.running_status = status, error, ""
+    record.status = status
+    record.error = error
+    record.running_status = ""
     record.modified_us = record.finished_us = now_us
     if status is Status.SUCCEEDED:
         record.fraction = 1.0
@@ -221,7 +223,9 @@ async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: s
         if status is Status.CANCELED:
             await end_job(txn, record, status, now_us, JobError(SqlState.QUERY_CANCELED, reason))
         else:
-            record.status, record.modified_us, record.running_status = status, now_us, ""
+            record.status = status
+            record.modified_us = now_us
+            record.running_status = ""
             record.node = record.expires_us = 0
             put_job(txn, record)
         await txn.commit()

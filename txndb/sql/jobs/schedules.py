@@ -79,9 +79,11 @@ def next_time(expression: str, after_us: int) -> int:
 
 def default_full_backup(recurrence: str, now_us: int) -> str:
     """Choose how often to take full backups, from the longest of the next intervals between two runs."""
-    at, longest_us = next_time(recurrence, now_us), 0
+    at = next_time(recurrence, now_us)
+    longest_us = 0
     for _ in range(24):
-        before, at = at, next_time(recurrence, at)
+        before = at
+        at = next_time(recurrence, at)
         longest_us = max(longest_us, at - before)
     return "@daily" if longest_us <= _HOUR_US else "@weekly" if longest_us <= 24 * _HOUR_US else ALWAYS
 

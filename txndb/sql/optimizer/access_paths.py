@@ -44,7 +44,9 @@ class AccessPaths:
     """The paths of one scan of a plain table."""
 
     def __init__(self, context: PlanContext, scan: Scan) -> None:
-        self._context, self._estimator, self._scan = context, context.estimator, scan
+        self._context = context
+        self._estimator = context.estimator
+        self._scan = scan
         self._statistics = context.statistics(scan.table)
         self._estimator.add_scan(scan, self._statistics)
         self.table_rows = max(1.0, self._statistics.rows)
@@ -98,7 +100,8 @@ class AccessPaths:
         if share < VECTOR_INDEX_SHARE_MIN and not self._context.penalty("seqscan"):
             return replace(best, nearest=search)
         cost = 2 * costs.REQUEST + self.table_rows * costs.ENTRY / 10
-        rows, search = min(self._rows, LIMIT_DEFAULT), replace(search, index=index)
+        rows = min(self._rows, LIMIT_DEFAULT)
+        search = replace(search, index=index)
         primary = self._scan.table.primary
         return self._node(
             primary, self._filters, rows, cost, rows * costs.FETCH, bounds=Bounds(), nearest=search
@@ -161,7 +164,8 @@ class AccessPaths:
         """Return the number of entries within the bounds, and the cost of reading them after the first request."""
         share = self._estimator.of_restrictions(match.used)
         share *= self._estimator.of(predicate_of(self._scan, match.index), self._finder)
-        entries, cost = self.table_rows * share, match.spans // costs.BATCH_ROWS * costs.REQUEST
+        entries = self.table_rows * share
+        cost = match.spans // costs.BATCH_ROWS * costs.REQUEST
         if match.is_point:
             return min(entries, match.spans), cost + match.spans * costs.KEY
         is_primary = match.index is self._scan.table.primary
@@ -177,7 +181,8 @@ class AccessPaths:
         return entries, cost
 
     def _path(self, match: IndexMatch, conditions: Sequence[Expr], rows: float, wanted: Wanted) -> IndexScan:
-        index, penalty = match.index, self._context.penalty
+        index = match.index
+        penalty = self._context.penalty
         implied = predicate_of(self._scan, index)
         filters = tuple(one for one in match.remaining(conditions) if one not in implied)
         is_primary = index is self._scan.table.primary
@@ -222,7 +227,8 @@ class AccessPaths:
     def _order(self, match: IndexMatch, wanted: Order) -> tuple[Order, bool]:
         if not wanted or match in self._single:
             return wanted, False
-        index, table = match.index, self._scan.table
+        index = match.index
+        table = self._scan.table
         key = list(zip((column.id for column in self._key(index.columns)), index.descending, strict=True))
         if not index.unique:
             key += [(self._columns[position].id, False) for position in table.primary.columns]
@@ -238,7 +244,8 @@ class AccessPaths:
         run: float,
         **fields: Any,
     ) -> IndexScan:
-        scan, table = self._scan, self._scan.table
+        scan = self._scan
+        table = self._scan.table
         positions: Sequence[int] = range(table.next_position)
         if index is not table.primary and fields["covering"]:
             positions = stored_positions(table, index)
@@ -315,14 +322,17 @@ class AccessPaths:
         if len(options) < 2:
             return None
         ((total, first), sources), *rest = sorted(options, key=lambda option: _with_fetches(option[0]))
-        members, rows = [first], first.rows
+        members = [first]
+        rows = first.rows
         for (cost, member), own in rest:
             fewer = rows * member.rows / self.table_rows
             if sources.isdisjoint(own) and cost < (rows - fewer) * costs.FETCH + self._context.penalty(
                 "indexscan"
             ):
                 members.append(member)
-                total, rows, sources = total + cost, fewer, sources | own
+                total = total + cost
+                rows = fewer
+                sources = sources | own
         return (total, IndexCombination("AND", tuple(members), rows)) if len(members) > 1 else None
 
 

@@ -26,10 +26,12 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     """Plan the scan of a hierarchy. Rows have the layout of `scan.table`, with NULL in unused columns. The wanted order
     is requested from each child."""
     assert scan.members is not None
-    tables, pruning = scan.members, _pruning(context, scan)
+    tables = scan.members
+    pruning = _pruning(context, scan)
     if pruning is not None and all(isinstance(value, Const) for value in pruning.values):
         kept = set(pruning.members([value.value for value in pruning.values if isinstance(value, Const)]))
-        tables, pruning = tuple(one for one in tables if one.table.id in kept), None
+        tables = tuple(one for one in tables if one.table.id in kept)
+        pruning = None
     members = _plan_children(context, scan, tables, wanted)
     count = len(members)
     if pruning is not None:
@@ -60,7 +62,8 @@ def _plan_children(
 ) -> tuple[Physical, ...]:
     """Plan each table. Only the largest keep their probes, since every execution evaluates those."""
     probed = nlargest(PROBED_TABLES_MAX, tables, key=lambda member: context.statistics(member.table).rows)
-    probes, plans = context.estimator.values.probes, []
+    probes = context.estimator.values.probes
+    plans = []
     for member in tables:
         before = len(probes)
         plans.append(_plan_child(context, scan, member, wanted))

@@ -31,7 +31,8 @@ class ColumnarPlanner(PhysicalPlanner):
         self.parts: dict[lo.Logical, ph.ColumnarRows | None] = {}
         self.reason = ""
         """Why the largest part that was turned down runs on rows."""
-        self._rows, self._is_forced = rows, context.settings.columnar == "on"
+        self._rows = rows
+        self._is_forced = context.settings.columnar == "on"
         self._references = _cte_references(statement)
 
     def choose(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
@@ -46,7 +47,8 @@ class ColumnarPlanner(PhysicalPlanner):
         return super().choose(node, wanted)
 
     def _part(self, node: lo.Logical) -> ph.ColumnarRows | None:
-        on_rows, statistics = self._rows.choose(node, ALL_ROWS), self._context.statistics
+        on_rows = self._rows.choose(node, ALL_ROWS)
+        statistics = self._context.statistics
         if on_rows.cost < costs.COLUMNAR_QUERY and not self._is_forced:
             return None
         if any(count < self._references[number] for number, count in _cte_references(node).items()):
@@ -82,7 +84,8 @@ def with_columnar(
     plan: Callable[[PhysicalPlanner], ph.Physical],
 ) -> tuple[ph.Physical, str]:
     """Return the plan of a query, and why it does not use copies if that might surprise."""
-    on_rows, setting = plan(planner), context.settings.columnar
+    on_rows = plan(planner)
+    setting = context.settings.columnar
     context.has_choices |= _scans_a_table(on_rows)
     is_large = any(
         statistics.rows >= TABLE_ROWS_MIN or columnar_option(table) == "on"

@@ -108,7 +108,8 @@ def join_pair(condition: Expr, right_ids: Collection[int], *, volatile: bool = F
     """Return the left and the right side of an equality between the two inputs of a join."""
     sides = equal_sides(condition, volatile=volatile)
     for a, b in (sides, sides[::-1]) if sides else ():
-        left, right = columns_of(a), columns_of(b)
+        left = columns_of(a)
+        right = columns_of(b)
         if left and right and all(i in right_ids for i in right) and not any(i in right_ids for i in left):
             return a, b
     return None

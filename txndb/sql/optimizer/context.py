@@ -70,13 +70,15 @@ class PlanContext:
         """Return a table's statistics."""
         if table.id not in self.tables:
             self.tables[table.id] = table, self._source.of(table)
-        real, seed = self.tables[table.id][1], self.settings.false_statistics
+        real = self.tables[table.id][1]
+        seed = self.settings.false_statistics
         return falsified(table, real, seed) if seed else real
 
     @property
     def is_draft(self) -> bool:
         """Whether this plan will never run, because each execution is going to get a custom plan."""
-        values, is_forced = self.estimator.values, self.settings.plan_cache_mode == "force_generic_plan"
+        values = self.estimator.values
+        is_forced = self.settings.plan_cache_mode == "force_generic_plan"
         return self.has_choices and values.params is None and bool(values.probes) and not is_forced
 
     def penalty(self, method: str) -> float:

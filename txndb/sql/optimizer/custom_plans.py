@@ -25,7 +25,9 @@ class PlanChoices:
 
     def __init__(self, replan: Callable[[PlanContext], Plan], context: PlanContext) -> None:
         self._replan = replan
-        self._settings, self._generation, self._tables = context.settings, context.generation, context.tables
+        self._settings = context.settings
+        self._generation = context.generation
+        self._tables = context.tables
         is_generic = context.settings.plan_cache_mode == "force_generic_plan"
         self._probes: list[Probe] = [] if is_generic else context.estimator.values.probes[:PROBES_MAX]
         self.plans_each_time = context.settings.plan_cache_mode == "force_custom_plan"

@@ -64,7 +64,8 @@ class Correlation:
                 below = self._visit(node.input)
                 return below and node.with_inputs((below,))
             case lo.Join(kind="INNER"):
-                left, right = self._visit(node.left), self._visit(node.right)
+                left = self._visit(node.left)
+                right = self._visit(node.right)
                 return left and right and lo.make_join("INNER", left, right, self._keep(node.conditions))
             case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
                 left = self._visit(node.left)

@@ -34,7 +34,8 @@ class Distribution:
         unique: bool,
         not_null: bool,
     ) -> None:
-        self.rows, self.statistics = max(1.0, rows), statistics
+        self.rows = max(1.0, rows)
+        self.statistics = statistics
         self._type = type_
         self.null_fraction = (
             0.0 if not_null else statistics.null_fraction if statistics else NULL_FRACTION_DEFAULT

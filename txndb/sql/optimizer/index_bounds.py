@@ -54,11 +54,9 @@ def match_index(
 ) -> IndexMatch:
     """Use as many leading columns of the index as possible. `key` has its columns. With `skip`, the scan visits each
     value of the first column in turn."""
-    prefix, used, spans = (
-        [KeyPart("skip")] if skip else [],
-        [],
-        estimator.distinct(key[0], 1.0) if skip else 1.0,
-    )
+    prefix = [KeyPart("skip")] if skip else []
+    used = []
+    spans = estimator.distinct(key[0], 1.0) if skip else 1.0
     for column in key[len(prefix) :]:
         listed = [one for one in restrictions if one.column == column and one.kind in _PREFERENCE]
         best = min(listed, key=lambda one: (estimator.count(one), _PREFERENCE.index(one.kind)), default=None)
@@ -68,7 +66,8 @@ def match_index(
         prefix.append(KeyPart(best.kind, best.values))
         used.append(best)
         spans *= estimator.count(best)
-    rest, directions = key[len(prefix) :], index.descending[len(prefix) :]
+    rest = key[len(prefix) :]
+    directions = index.descending[len(prefix) :]
     low, high = (_tightest(estimator, restrictions, rest, kind) for kind in ("low", "high"))
     bounds = Bounds(
         tuple(prefix),
@@ -105,7 +104,8 @@ def provided_order(key: Order, fixed: Collection[int], wanted: Order, *, unique:
     """Return the leading part of the wanted order that a scan provides, and whether it must go backwards for that.
     `key` is the order of its entries. With `unique`, no two entries are equal in it."""
     remaining = [item for item in key if item[0] not in fixed]
-    seen, reverse = set(fixed), None
+    seen = set(fixed)
+    reverse = None
     for count, (column, descending) in enumerate(wanted):
         if column in seen:
             continue

@@ -93,7 +93,8 @@ def _matches_with_params(known: Expr, expr: Expr) -> bool:
     """Whether `expr` equals `known`, except that it may have parameters where `known` has constants."""
     if isinstance(known, Const):
         return known == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
-    own, others = known.children(), expr.children()
+    own = known.children()
+    others = expr.children()
     return (
         type(known) is type(expr)
         and len(own) == len(others)

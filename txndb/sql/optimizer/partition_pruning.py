@@ -22,7 +22,8 @@ class Pruning:
     """The pruning steps of one scan."""
 
     def __init__(self, table_id: int, levels: Mapping[int, PartitionLevel], filters: Sequence[Expr]) -> None:
-        self._root, self._levels = table_id, levels
+        self._root = table_id
+        self._levels = levels
         self.values: list[Expr] = []
         """The expressions that partition keys are compared with."""
         self._tests = {one: self._all(level, filters) for one, level in levels.items()}
@@ -36,7 +37,8 @@ class Pruning:
         table_id = table_id or self._root
         if table_id not in self._levels:
             return [table_id]
-        children, test = self._levels[table_id].table.child_ids, self._tests[table_id]
+        children = self._levels[table_id].table.child_ids
+        test = self._tests[table_id]
         kept = children if test is None else filter(test(values).__contains__, children)
         return [member for child in kept for member in self.members(values, child)]
 
@@ -59,7 +61,8 @@ class Pruning:
         return (lambda values: set.intersection(*[test(values) for test in tests])) if tests else None
 
     def _test(self, level: PartitionLevel, condition: Expr) -> Test | None:
-        key, partition_bounds = level.key[0], level.partition_bounds
+        key = level.key[0]
+        partition_bounds = level.partition_bounds
         match condition:
             case And():
                 return self._all(level, condition.args)

@@ -36,7 +36,8 @@ class PhysicalPlanner:
     """Plans the logical plans of one statement."""
 
     def __init__(self, context: PlanContext) -> None:
-        self._context, self._estimator = context, context.estimator
+        self._context = context
+        self._estimator = context.estimator
         self._chosen: dict[tuple[lo.Logical, Wanted], ph.Physical] = {}
         self._searches: dict[lo.Logical, AccessPaths | JoinSearch] = {}
         self._working_rows: dict[int, float] = {}
@@ -96,7 +97,8 @@ class PhysicalPlanner:
             return replace(below, ordering=fields["ordering"])
         if isinstance(below, ph.ProjectRows) and _may_merge(exprs, below):
             lower = {column: below.exprs[slot] for column, slot in below.layout.items()}
-            exprs, below = tuple(substitute(expr, lower) for expr in exprs), below.input
+            exprs = tuple(substitute(expr, lower) for expr in exprs)
+            below = below.input
         return ph.ProjectRows(exprs=exprs, **above(below, costs.ROW + costs.of_exprs(exprs), **fields))
 
     def _order_below(self, order: Order, made: dict[int, Expr]) -> Order:
@@ -140,7 +142,8 @@ class PhysicalPlanner:
         return streamed if given or wanted.cost_of(streamed) <= hashed.cost else hashed
 
     def _window(self, node: lo.Window, wanted: Wanted) -> ph.Physical:
-        partition, order = node.calls[0].partition, node.calls[0].order
+        partition = node.calls[0].partition
+        order = node.calls[0].order
         items = (*(lo.SortItem(key) for key in partition), *(lo.SortItem(*key) for key in order))
         rows = lo.Sort(node.input.columns, node.input, items) if items else node.input
         below = self.choose(rows, Wanted(wanted.order if items else ()))
@@ -222,7 +225,8 @@ class PhysicalPlanner:
         raise InternalError(f"no physical operator for {type(node).__name__}")
 
     def _function_rows(self, node: lo.FunctionScan) -> float:
-        values, kinds = self._estimator.values, [arg.type.kind for arg in node.args]
+        values = self._estimator.values
+        kinds = [arg.type.kind for arg in node.args]
         if node.name == "generate_series" and kinds == ["int", "int"]:
             return values.estimate(
                 node.args, lambda low, high: max(0, (high or 0) - (low or 0) + 1), FUNCTION_ROWS, 1.0

@@ -117,7 +117,8 @@ class RestrictionFinder:
                 yield from self._boolean(condition)
 
     def _comparison(self, side: Expr, operator: str, value: Expr, source: Expr) -> list[Restriction]:
-        kind, column = _BOUNDS[operator], self.column(side)
+        kind = _BOUNDS[operator]
+        column = self.column(side)
         if column is None or not self._is_value(value):
             return []
         if sorts_alike(column.type, value.type):
@@ -133,11 +134,14 @@ class RestrictionFinder:
         ]
 
     def _boolean(self, condition: Expr) -> Iterator[Restriction]:
-        tested, value = condition, True
+        tested = condition
+        value = True
         if isinstance(condition, Not):
-            tested, value = condition.arg, False
+            tested = condition.arg
+            value = False
         elif isinstance(condition, IsTest) and condition.test in ("TRUE", "FALSE") and not condition.negated:
-            tested, value = condition.arg, condition.test == "TRUE"
+            tested = condition.arg
+            value = condition.test == "TRUE"
         if column := self.column(tested):
             yield Restriction(column, "equal", (Const(BOOL, value),), condition)
 
@@ -164,14 +168,17 @@ class RestrictionFinder:
         """Recognize `a < x OR (a = x AND b < y)`, which is also how `(a, b) < (x, y)` is bound."""
         if len(condition.args) != 2 or not isinstance(condition.args[1], And):
             return
-        first, terms = self.all(condition.args[:1]), conjuncts(condition.args[1])
+        first = self.all(condition.args[:1])
+        terms = conjuncts(condition.args[1])
         tie = self.all(terms[:1])
         if len(first) != 1 or len(tie) != 1 or not (first[0].exact and first[0].kind in ("low", "high")):
             return
-        (bound,), (equal,) = first, tie
+        (bound,) = first
+        (equal,) = tie
         if equal.kind != "equal" or equal.column != bound.column or is_open(bound):
             return
-        values, following = bound.values, tuple[Col, ...]()
+        values = bound.values
+        following = tuple[Col, ...]()
         if equal.values != bound.values:  # two literals that are written alike are two parameters
             key = sort_key(bound.column.type)
             less = lt if key is None else lambda a, b: key(a) < key(b)
@@ -179,7 +186,8 @@ class RestrictionFinder:
         elif not bound.inclusive:
             rest = (one for one in self.all(terms[1:]) if one.kind == bound.kind and _is_plain(one))
             if (more := next(rest, None)) is not None:
-                values, following = (*values, *more.values), (more.column, *more.following)
+                values = (*values, *more.values)
+                following = (more.column, *more.following)
         yield Restriction(bound.column, bound.kind, values, condition, exact=False, following=following)
 
 

@@ -118,7 +118,8 @@ def bind_body(
         DeclaredType(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)
     ]
     if function.language == "sql":
-        inputs, text = function.inputs, function.body
+        inputs = function.inputs
+        text = function.body
         slots = argument_slots(function.name, inputs)
         if function.sql_body is None:
             code = [pl.Sql(node, text[node.pos - 1 : node.end], slots) for node in parse(text)]

@@ -64,9 +64,11 @@ class Estimator:
         """Learn the distributions of a scan's columns. The tables of a hierarchy share ids, and replace each
         other's."""
         single = {i for key in unique_keys(scan) if len(key) == 1 for i in key}
-        columns, variable = by_position(scan), sum(column.type.length <= 0 for column in scan.columns)
+        columns = by_position(scan)
+        variable = sum(column.type.length <= 0 for column in scan.columns)
         for one in scan.table.columns:
-            column, found = columns[one.position], statistics.columns.get(one.position)
+            column = columns[one.position]
+            found = statistics.columns.get(one.position)
             self._sources[column.id] = partial(
                 Distribution,
                 column.type,
@@ -219,7 +221,8 @@ class Estimator:
         default = RANGE if len(ends) == 2 else INEQUALITY
         if found is None:
             return default
-        low, high = ends.get("low"), ends.get("high")
+        low = ends.get("low")
+        high = ends.get("high")
         bounds = [end.values[0] if end else Const(one.column.type, OPEN_BOUND) for end in (low, high)]
         if found.is_ordered:
             inclusive = {
@@ -297,7 +300,10 @@ class _SampledOperator:
     """The selectivity of an operator as a function of its other operand. The column is its argument number `at`."""
 
     def __init__(self, condition: Call, at: int, column: Distribution, default: float) -> None:
-        self._condition, self._at, self._column, self._default = condition, at, column, default
+        self._condition = condition
+        self._at = at
+        self._column = column
+        self._default = default
         self._recent: dict[int, float] = {}
 
     def __call__(self, value: Any) -> float:

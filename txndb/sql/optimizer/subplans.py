@@ -69,7 +69,8 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         exprs = [column and subplan.exprs[subplan.layout[column.id]] for column in columns]
         if not all(isinstance(expr, Col) for expr in subplan.exprs):
             return None
-        columns, subplan = [expr if isinstance(expr, Col) else None for expr in exprs], subplan.input
+        columns = [expr if isinstance(expr, Col) else None for expr in exprs]
+        subplan = subplan.input
     if not (isinstance(subplan, ph.LimitRows) and isinstance(scan := subplan.input, ph.IndexScan)):
         return None
     is_single = node.kind == "scalar" and isinstance(subplan.limit, Const) and subplan.limit.value == 1

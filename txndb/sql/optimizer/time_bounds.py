@@ -33,7 +33,8 @@ def time_bound(value: Expr, target: SqlType, *, is_low: bool) -> Expr:
 
 def _convert(source: int, target: int, is_low: bool, env: EvalContext, value: int) -> int:
     ends = {True: (DATE_MINUS_INFINITY, DATE_INFINITY), False: (MINUS_INFINITY, INFINITY)}
-    given, wanted = ends[source == DATE.oid], ends[target == DATE.oid]
+    given = ends[source == DATE.oid]
+    wanted = ends[target == DATE.oid]
     if value in given:
         return wanted[given.index(value)]
     time_us = value * DAY_US if source == DATE.oid else value

@@ -74,7 +74,8 @@ class _Deparser:
         return f"{words} {self.sql(part) if isinstance(part, ast.Node) else self._list(part)}" if part else ""
 
     def _operator(self, n: Any) -> tuple[str, int] | None:
-        sql, no = self.sql, "NOT " * getattr(n, "negated", False)
+        sql = self.sql
+        no = "NOT " * getattr(n, "negated", False)
         match n:
             case ast.Binary():
                 level = _PRECEDENCE.get(op := _operator(n), _OTHER)
@@ -244,7 +245,8 @@ class _Deparser:
         )
 
     def _cte(self, n: ast.CommonTable) -> str:
-        search, cycle = n.search, n.cycle
+        search = n.search
+        cycle = n.cycle
         return _words(
             f"{quote_ident(n.name)}{_names(n.columns)} AS",
             n.materialized is not None and "NOT " * (not n.materialized) + "MATERIALIZED",

@@ -129,9 +129,12 @@ class Parser:
 
     def parse(self, sql: str, tokens: list[Token], ctx: ParseContext) -> Any:
         """The value of the start rule for one statement's tokens (the last is EOF or SEMICOLON)."""
-        tables, rules = self._tables, self._rules
-        action_rows, goto_rows = tables.actions, tables.gotos
-        states, starts = [tables.start], [0]
+        tables = self._tables
+        rules = self._rules
+        action_rows = tables.actions
+        goto_rows = tables.gotos
+        states = [tables.start]
+        starts = [0]
         values: list[Any] = [None]
         tokens = resolve_lookaheads(tokens)
         for at, token in enumerate(tokens):

@@ -179,16 +179,19 @@ class _Scan:
                 if not self._punctuation(found[4]):
                     return False
             elif group == 8:
-                self.in_type, self.before = True, "::"
+                self.in_type = True
+                self.before = "::"
             elif group == 6:
                 self.before = "name"
             elif group == 5:
                 self.parameter_max = max(self.parameter_max, int(found[5][:6]))
-                self.in_type, self.before = False, "constant"
+                self.in_type = False
+                self.before = "constant"
             elif found[10] == ".":
                 self.before = "."
             else:
-                self.in_type, self.before = False, "operator"
+                self.in_type = False
+                self.before = "operator"
         return not self.stack
 
     def _word(self, word: str) -> bool:
@@ -245,7 +248,8 @@ class _Scan:
         return True
 
     def _constant(self, found: re.Match[str], group: int) -> None:
-        before, self.before = self.before, "constant"
+        before = self.before
+        self.before = "constant"
         self.in_type = False
         if self.section in _CLOSED or before not in _BEFORE_CONSTANT:
             position = self.section == "order" and before in ("by", ",")
@@ -311,9 +315,11 @@ TEMPLATES_MAX: Final = 512
 
 def _constants(pieces: list[str]) -> list[Lifted]:
     """Return what looks like a constant in a text that `_CONSTANT` has split."""
-    found, end = [], 0
+    found = []
+    end = 0
     for at in range(1, len(pieces), 2):
-        text, start = pieces[at], end + len(pieces[at - 1])
+        text = pieces[at]
+        start = end + len(pieces[at - 1])
         end = start + len(text)
         kind, value = ("unknown", text[1:-1].replace("''", "'")) if text[0] == "'" else _number(text)
         found.append(Lifted(kind, value, start + 1, end))

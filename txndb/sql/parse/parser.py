@@ -198,7 +198,8 @@ def _in_grammar(sql: str, prefix: list[Token], end: Token) -> bool:
 
 def _reject_unsupported_object(sql: str, tokens: list[Token]) -> None:
     """Raise 0A000 instead of a syntax error if the grammar lacks this DDL for a kind of object that PostgreSQL has."""
-    first, word = tokens[0], tokens[0].value
+    first = tokens[0]
+    word = tokens[0].value
     if first.kind.lower() not in _DDL_VERBS:
         return
     at = 1

@@ -311,7 +311,8 @@ class Aggregate(Expr, frozen=True):
         rest = children[count:]
         condition = None
         if self.filter is not None:
-            condition, rest = rest[0], rest[1:]
+            condition = rest[0]
+            rest = rest[1:]
         keys = tuple((e, d, n) for e, (_, d, n) in zip(rest, self.order_by, strict=True))
         return msgspec.structs.replace(self, args=children[:count], filter=condition, order_by=keys)
 

@@ -15,7 +15,8 @@ from txndb.sqlstate import SqlState
 def update_search_column(firing: TriggerEvent) -> Record:
     """Return the new row with its document computed. The arguments are the document's column, the configuration or
     its column, and the columns of text."""
-    trigger, row = firing.trigger, firing.new
+    trigger = firing.trigger
+    row = firing.new
     if row is None or trigger.timing != "BEFORE":
         raise sql_error(
             SqlState.INTERNAL_ERROR,

@@ -115,13 +115,15 @@ class CallStack:
     def cached(self, key: object, make: Callable[[BindContext], T]) -> T:
         """Return the result of `make`, cached per role until something that it looked up changes. Its look-ups join
         the transaction's read set. Whatever else the result depends on must be in `key`."""
-        block, context = self.block, self.context
+        block = self.block
+        context = self.context
         while True:
             catalog = block.bound() or wait(block.current_catalog())
             found = catalog.memo.get(catalog, (key, context.info.privileges_key))
             if found is None:
                 uses: set[LookupKey] = set()
-                outer, recording = context.functions.catalog, catalog.recording(uses)
+                outer = context.functions.catalog
+                recording = catalog.recording(uses)
                 context.functions.catalog = recording
                 st = BindContext(recording, context.info, context.services.virtual, [], context.env)
                 try:
@@ -169,7 +171,8 @@ class CallStack:
 
     def is_current(self, planned: PlannedStatement) -> bool:
         """Return whether a cached plan is still valid."""
-        catalog, found = self.block.bound(), planned.found
+        catalog = self.block.bound()
+        found = planned.found
         return (
             catalog is not None
             and found.inputs.unchanged_in(catalog)
@@ -190,7 +193,8 @@ class CallStack:
 
     def utility(self, source: Source, values: Sequence[Any]) -> Result:
         """Run a utility statement."""
-        node, session = source.node, self.session
+        node = source.node
+        session = self.session
         assert node is not None
         if isinstance(node, _NOT_IN_FUNCTIONS):
             raise FeatureNotSupportedError(f"{source.text.split()[0].upper()} is not allowed in a function")
@@ -248,10 +252,8 @@ class CallStack:
         if owner_id == self.context.info.role_id:
             yield
             return
-        settings, distrusted = (
-            self.context.settings,
-            not self.context.info.acl_checker(catalog).of(owner_id).superuser,
-        )
+        settings = self.context.settings
+        distrusted = not self.context.info.acl_checker(catalog).of(owner_id).superuser
         before = dict(settings.values), dict(settings.replaced)
         self.steady += distrusted
         try:
@@ -288,7 +290,8 @@ class CallStack:
 
     def next_transaction(self, *, commit: bool) -> None:
         """Run COMMIT or ROLLBACK in a procedure. The cursors of its loops stay open."""
-        transactions, queries = self.session.transactions, self.session.queries
+        transactions = self.session.transactions
+        queries = self.session.queries
         going_on = {name: cursor for name, cursor in queries.cursors.items() if cursor in self.looped}
         self.block.check_lease()
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())

@@ -33,7 +33,8 @@ class PlannedStatement:
 
     def __init__(self, found: Executable, info: SessionInfo) -> None:
         self.found = found
-        self.search_path, self.privileges_key = info.search_path, info.privileges_key
+        self.search_path = info.search_path
+        self.privileges_key = info.privileges_key
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
         """The class of the result rows, or None if there is no result."""
         self.evaluate = _evaluator(found.plan)

@@ -27,7 +27,8 @@ async def _single_batch(rows: list[Any]) -> AsyncIterator[list[Any]]:
 def open_cursor(frame: Activation, step: pl.Open) -> None:
     """Run OPEN."""
     call_stack = frame.call_stack
-    opened, name = call_stack.session.queries.cursors, _name(frame, step.slot)
+    opened = call_stack.session.queries.cursors
+    name = _name(frame, step.slot)
     if name in opened:
         raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{name}" already in use')
     for slot, value in step.arguments:

@@ -53,7 +53,8 @@ class Activation:
 
     def _type_now(self, slot: int) -> SqlType:
         """Return a variable's type. A row variable has the fields of its value, whose type may have changed since."""
-        declared, value = self.declared[slot].type, self.values[slot]
+        declared = self.declared[slot].type
+        value = self.values[slot]
         if value is None or declared.kind != "record":
             return declared
         actual = type_of_record(value)
@@ -215,11 +216,9 @@ class Activation:
         self.values[slot] = self.call_stack.convert(value, type_, self.declared[slot])
 
     def _assign_field(self, place: pl.Place, value: Any, type_: SqlType) -> None:
-        row, rows, name = (
-            self.values[place.slot],
-            self.declared[place.slot].type,
-            self.variable(place.slot).name,
-        )
+        row = self.values[place.slot]
+        rows = self.declared[place.slot].type
+        name = self.variable(place.slot).name
         if row is None and rows == RECORD:
             raise not_assigned(name)
 
@@ -284,7 +283,8 @@ class Activation:
 
 def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:
     """Run a SQL function, and return the first row of its last statement, or all rows for a set."""
-    function, result = frame.program.function, frame.program.result.type
+    function = frame.program.function
+    result = frame.program.result.type
     for sql in statements if result == VOID else statements[:-1]:
         frame.query(sql)
     if result == VOID:

@@ -127,7 +127,8 @@ class Interpreter:
             return outcome
         outcome.context = outcome.context or self._call_stack.backtrace()
         self.frame.values[block.sqlstate : block.sqlstate + 2] = outcome.code, outcome.message
-        outer, self._handled = self._handled, outcome
+        outer = self._handled
+        self._handled = outcome
         try:
             return self._steps(_handler(block, outcome) or ())
         finally:
@@ -238,7 +239,8 @@ class Interpreter:
         self.frame.assign(step.place, *self.frame.evaluate(step.value))
 
     def _run(self, step: pl.Run) -> None:
-        frame, query = self.frame, step.query
+        frame = self.frame
+        query = step.query
         node = query.node if isinstance(query, pl.Sql) else None
         if isinstance(query, pl.Sql) and isinstance(node, CallProcedure):
             return self._call(query, node.call)

@@ -37,7 +37,8 @@ def _number(frame: Activation, sql: pl.Sql, what: str) -> int:
 
 
 def _numbers(frame: Activation, slot: int, over: pl.Counting) -> Generator[None, None, None]:
-    first, last = _number(frame, over.first, "lower bound"), _number(frame, over.last, "upper bound")
+    first = _number(frame, over.first, "lower bound")
+    last = _number(frame, over.last, "upper bound")
     by = 1 if over.by is None else _number(frame, over.by, "BY value")
     if by <= 0:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "BY value of FOR loop must be greater than zero")
@@ -75,7 +76,8 @@ def _elements(
     array, type_ = frame.evaluate(over.array)
     if array is None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "FOREACH expression must not be null")
-    element, dimensions = element_of(type_), len(shape(array))
+    element = element_of(type_)
+    dimensions = len(shape(array))
     if element is None:
         raise sql_error(
             SqlState.DATATYPE_MISMATCH, f"FOREACH expression must yield an array, not type {type_}"

@@ -72,13 +72,15 @@ class Routines:
         relations: Collection[int] | None = (),
     ) -> T:
         """Run a statement, or a part of one, that may call functions. `relations`: see `RunningStatement`."""
-        call_stack, transactions = self.call_stack, self._session.transactions
+        call_stack = self.call_stack
+        transactions = self._session.transactions
         outer = call_stack.block if call_stack.running else None  # a cursor WITH HOLD has another
         block = call_stack.block = self._context.info.running = cast(Block, x.work.block)
         alone = transactions.current is None and block.txn is not None
         if alone:  # to its functions a statement's own transaction is one like any other
             transactions.current = block
-        view, call_stack.view = call_stack.view, x.view
+        view = call_stack.view
+        call_stack.view = x.view
         x.work.watchers = self.watchers
         call_stack.running.append(RunningStatement(x, relations, {}))
         try:
@@ -172,7 +174,9 @@ class Routines:
             return self._run(frame)
 
     def _run(self, frame: Activation) -> Any:
-        call_stack, function, code = self.call_stack, frame.program.function, frame.program.body.code
+        call_stack = self.call_stack
+        function = frame.program.function
+        code = frame.program.body.code
         if len(call_stack.places) >= DEPTH_MAX:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
         call_stack.step()
@@ -183,7 +187,8 @@ class Routines:
             interpreter = Interpreter(frame, code)
             work = partial(interpreter.run)
             call_stack.places.append(interpreter.where)
-        view, steady = call_stack.view, function.volatility != "v"
+        view = call_stack.view
+        steady = function.volatility != "v"
         call_stack.steady += steady
         if not steady:
             call_stack.view = None
@@ -192,7 +197,9 @@ class Routines:
         except RecursionError:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
         except TxndbError as error:
-            error.position, error.row = 0, None  # of a statement that the client has not sent
+            # of a statement that the client has not sent
+            error.position = 0
+            error.row = None
             error.context = error.context or call_stack.backtrace()
             raise
         finally:
@@ -224,7 +231,8 @@ class Routines:
 
     def fire(self, firing: TriggerEvent) -> Any:
         """Call a trigger's function; the row that it returns."""
-        trigger, table = firing.trigger, firing.table
+        trigger = firing.trigger
+        table = firing.table
         if trigger.built_in:
             return update_search_column(firing)
         call, constants = self.call_stack.cached(
@@ -249,7 +257,8 @@ class Routines:
             return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
 
         test = self.call_stack.cached(("when", firing.trigger.id), make)
-        new, old = firing.new or firing.old or (), firing.old or firing.new or ()
+        new = firing.new or firing.old or ()
+        old = firing.old or firing.new or ()
         return test((*new, *old), (), self._context.env)
 
 

@@ -59,7 +59,9 @@ class BackendStatus:
 
     def state(self) -> SessionState:
         """Report the session's current activity."""
-        info, guard, block = self._context.info, self._guard, self._block()
+        info = self._context.info
+        guard = self._guard
+        block = self._block()
         state = "idle" if block is None else "idle in transaction" + " (aborted)" * block.failed
         made = SessionState(
             process_id=info.backend_pid,
@@ -84,7 +86,8 @@ class BackendStatus:
         )
         if block is not None and (txn := block.txn) is not None:
             made.transaction_us, made.attempt, made.age = physical_us(txn.start), txn.attempt, txn.age[0]
-            made.no_wound, made.asking = txn.no_wound, txn.asking
+            made.no_wound = txn.no_wound
+            made.asking = txn.asking
             made.defining = block.own_ddl and block is not self._transactions.current
         elif block is not None:
             made.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us

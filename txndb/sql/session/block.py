@@ -347,7 +347,8 @@ class Block:
         elif self.snapshot is not None and self.snapshot.timestamp is not None:
             self.check_lease()
             found = await leases.acquire_at(self.view)  # a fixed timestamp needs the catalog as of then (S2)
-            found.noted, found.planned = lease.noted, lease.planned
+            found.noted = lease.noted
+            found.planned = lease.planned
         else:
             found = await self._unlocked(leases.renew(lease))
         self.lease = found
@@ -356,7 +357,8 @@ class Block:
 
     def _rebase(self, catalog: Catalog) -> None:
         """Reapply the transaction's DDL to a newer catalog, in which everything that the DDL read is unchanged."""
-        before, self.base = self.base, catalog
+        before = self.base
+        self.base = catalog
         assert before is not None and self.catalog is not None
         for mark in self.savepoints:
             if mark.catalog is not None:
@@ -515,7 +517,8 @@ class Block:
 
     def apply_notifies(self) -> None:
         """Apply LISTEN and NOTIFY after the commit, or after a query that needs none."""
-        pending_notifies, self.pending_notifies = self.pending_notifies, None
+        pending_notifies = self.pending_notifies
+        self.pending_notifies = None
         if pending_notifies is not None:
             pending_notifies.grant()
 

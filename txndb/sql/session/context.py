@@ -88,7 +88,8 @@ class SessionContext:
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
         """Point functions at `catalog`, and track their look-ups in the read set of `block` (D9)."""
-        lease, tracking = block.lease, self._tracking
+        lease = block.lease
+        tracking = self._tracking
         noted = lease.noted if lease is not None else None
         if tracking.stamp is catalog.stamp:
             tracking.noted = noted
@@ -138,7 +139,8 @@ class SessionContext:
         self.info.running = block
         if env.routines is not None and routines_of(env).call_stack.places:
             return self._of_function(block, catalog, params)
-        tracking, lease = self._tracking, block.lease
+        tracking = self._tracking
+        lease = block.lease
         if (
             self.functions.catalog is not tracking
             or tracking.stamp is not catalog.stamp
@@ -158,17 +160,20 @@ class SessionContext:
         if not (reuse and self.may_batch):
             return self._new(block, tracking, params)
         x = self._by_key.reuse(block.statement_view(), tracking, block.txn, block.deferred)
-        x.params, x.work.block = params, block
+        x.params = params
+        x.work.block = block
         return x
 
     def batch_context(self, member: Any, catalog: Catalog) -> ExecContext:
         """Return the execution context of a statement that has no batch yet. The member stands for its transaction."""
-        env, tracking = self.env, self._tracking
+        env = self.env
+        tracking = self._tracking
         if tracking.stamp is catalog.stamp:
             tracking.noted = set()
         else:
             tracking = self._tracking = catalog.tracking(set())
-        self.functions.catalog, self.info.running = tracking, None
+        self.functions.catalog = tracking
+        self.info.running = None
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
         self.sequences.record()
@@ -179,15 +184,18 @@ class SessionContext:
     def join_batch(self, block: Block) -> None:
         """Add the statement's catalog look-ups, past and future, to the read set of its batch (rule B4)."""
         assert block.lease is not None
-        noted, tracking = block.lease.noted, self._tracking
+        noted = block.lease.noted
+        tracking = self._tracking
         if tracking.noted:
             noted |= tracking.noted
-        tracking.noted, self.info.running = noted, block
+        tracking.noted = noted
+        self.info.running = block
 
     def end_statement(self, text: str, plan: Plan | None, spent_us: int, *, failed: bool) -> StatementCounts:
         """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
         self._by_key.clear()  # An idle session must not keep its last rows in memory.
-        info, statements = self.info, self.services.statements
+        info = self.info
+        statements = self.services.statements
         return statements.count(
             info.role_id, info.database_id, text, plan, spent_us * (spent_us > 0), failed=failed
         )

@@ -37,7 +37,8 @@ class Guard:
     def __init__(self, transactions: Transactions) -> None:
         self._transactions = transactions
         self._context = transactions.context
-        self._scheduler, self._job = self._context.services.scheduler, self._context.job
+        self._scheduler = self._context.services.scheduler
+        self._job = self._context.job
         self._job.holds_locks = transactions.holds_locks
         self._task: asyncio.Task[Any] | None = None
         self._cancelled: TxndbError | None = None
@@ -98,9 +99,11 @@ class Guard:
         continues, `since_s` is its start in loop time. `goes_on` means that it is not the first statement of its query
         string. `new` is the statement that `work` begins, which may be refused. `ends` means that `work` serves
         the end of a transaction, which never waits."""
-        late, self._late = self._late, None
+        late = self._late
+        self._late = None
         if not (since_s or goes_on):
-            late, self.began_us = None, self._wall_us()
+            late = None
+            self.began_us = self._wall_us()
         late = self._end or late
         is_behind = not self._scheduler.may_run(self._job.tenant)
         must_wait = is_behind and not ends

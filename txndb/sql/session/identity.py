@@ -68,8 +68,11 @@ class Identity:
         self._publish()
 
     def _publish(self) -> None:
-        info, user = self._functions.info, self._acting or self.outer_user
-        info.user, info.role_id, info.session_role_id = user.name, user.id, self.session_user.id
+        info = self._functions.info
+        user = self._acting or self.outer_user
+        info.user = user.name
+        info.role_id = user.id
+        info.session_role_id = self.session_user.id
         info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security}"
         info.search_along(tuple(user.name if part == "$user" else part for part in self._path if part))
 
@@ -77,7 +80,8 @@ class Identity:
     def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:
         """Switch the current user temporarily, to the owner of a function or of a table under maintenance."""
         role = (catalog or self._functions.catalog).role_or_database(role_id)
-        outer, self._acting = self._acting, role if isinstance(role, RoleDesc) else plain_role(role_id, "")
+        outer = self._acting
+        self._acting = role if isinstance(role, RoleDesc) else plain_role(role_id, "")
         self._publish()
         try:
             yield

@@ -43,13 +43,15 @@ class FunctionParameters:
 
     def described(self, name: str) -> tuple[str, str]:
         """Return a parameter's value and the value that RESET would give it, both in the base unit."""
-        settings, found = self._context.settings, SETTINGS[name]
+        settings = self._context.settings
+        found = SETTINGS[name]
         value = settings.get(name) if found.unit else self.show(name)
         return value, settings.defaults.get(name, found.default)
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
         """Run SET or SET LOCAL. SET LOCAL lasts for the transaction block, and has no lasting effect outside one."""
-        settings, key = self._context.settings, name.lower()
+        settings = self._context.settings
+        key = name.lower()
         if key in TRANSACTION_PARAMETERS:
             return self._set_mode(key, TRANSACTION_PARAMETERS[key] if value is None else value)
         warn_if_misleading(key, value, self._context.locks.warn)
@@ -64,7 +66,8 @@ class FunctionParameters:
 
     def _set_mode(self, key: str, value: str) -> str:
         """Set a mode of the calling transaction, which has already started."""
-        checked, block = self._context.settings.check(key, value), self._transactions.current
+        checked = self._context.settings.check(key, value)
+        block = self._transactions.current
         if block is not None and key == "transaction_read_only":
             block.set_read_only(checked == "on")
         elif block is not None and key == "transaction_isolation":

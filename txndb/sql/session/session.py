@@ -156,7 +156,8 @@ class Session:
 
     def attach(self, connection: Connection, on_end: Callable[[], None]) -> None:
         """Record the client's connection, and the callback for termination by another session."""
-        self.context.info.connection, self.backend_status.on_end = connection, on_end
+        self.context.info.connection = connection
+        self.backend_status.on_end = on_end
 
     def enable_streaming(self) -> None:
         """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close
@@ -242,7 +243,8 @@ class Session:
 
     async def run_in_block(self, prepared_name: str, params: Sequence[object]) -> Result:
         """Do the work of Bind, Execute and Sync for the unnamed portal, without making it."""
-        prepared, queries = self.prepared.by_message[prepared_name], self.queries
+        prepared = self.prepared.by_message[prepared_name]
+        queries = self.queries
         self.backend_status.query = prepared.source.text
         queries.close_portal("")
         result = None
@@ -276,7 +278,9 @@ class Session:
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
         """Run one statement in the current transaction, if any."""
-        block, result, began_us = self.transactions.current, None, self.services.wall_us()
+        block = self.transactions.current
+        result = None
+        began_us = self.services.wall_us()
         try:
             if block is not None and block.failed:
                 self._refuse_failed(source)
@@ -418,7 +422,8 @@ class Session:
 
     def prepare_cached(self, sql: str, param_oids: Sequence[int]) -> PreparedStatement | None:
         """Prepare the unnamed statement at once if its syntax and plan are cached, and otherwise return None."""
-        block, statements = self.transactions.current, self.services.syntax.get(sql)
+        block = self.transactions.current
+        statements = self.services.syntax.get(sql)
         if not statements or self.guard.is_ending or (block is not None and block.failed):
             return None
         source = Source(sql, statements[0], kinds=tuple(param_oids), client_params=True)

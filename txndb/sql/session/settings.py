@@ -125,7 +125,8 @@ def must_be_session_setting(key: str) -> None:
 
 def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]) -> None:
     """Warn about a valid value whose effect the user would wrongly rely on."""
-    key, text = name.lower(), (value or "").lower()
+    key = name.lower()
+    text = (value or "").lower()
     if (key, text) == ("password_encryption", "md5"):
         warn(warning("settings", key, f"{key} = {value}"))
     elif key in _LOCALES[1:] and text.partition(".")[0] not in ("", "c", "posix"):
@@ -168,12 +169,14 @@ class Settings:
 
     def show(self, name: str) -> str:
         """Return a parameter's value as SHOW prints it."""
-        value, found = self.get(name), SETTINGS.get(name.lower())
+        value = self.get(name)
+        found = SETTINGS.get(name.lower())
         return value if found is None else found.show(value)
 
     def check(self, name: str, value: str) -> str:
         """Validate and normalize a value, raising the errors that SET would."""
-        key, found = name.lower(), _changeable(name)
+        key = name.lower()
+        found = _changeable(name)
         if found is None:
             return value
         if key == "datestyle":

@@ -58,7 +58,8 @@ class Statements:
         self.log: Callable[[str], None] = lambda line: None
         self.peers: ClusterStatements | None = None
         """The other nodes."""
-        self._slow_us, self._wall_us = slow_us, wall_us
+        self._slow_us = slow_us
+        self._wall_us = wall_us
         self._total_us = self._failures = self._slow = self._evictions = self._batches = self._batched = 0
         self._reset_us = wall_us()
 
@@ -67,7 +68,8 @@ class Statements:
     ) -> StatementCounts:
         """Record a finished statement, and return the counts to which its rows are to be added."""
         if len(text) > TEXT_CHARS:
-            text, plan = with_short_lists(text), None
+            text = with_short_lists(text)
+            plan = None
             text = text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
         sent = role_id, database_id, text
         stats = self._as_sent.get(sent) or self._new(sent)

@@ -75,7 +75,8 @@ class StreamingResult:
         return batch
 
     async def __aiter__(self) -> AsyncIterator[Rows]:
-        transactions, run = self._transactions, self._guard.run
+        transactions = self._transactions
+        run = self._guard.run
         try:
             while (batch := await run(self._next(), self._since_s)) is not None:
                 self._count += len(batch)

@@ -108,7 +108,8 @@ class Transactions:
         """Return the age that a new transaction inherits. A read-only one needs none, and leaves it to the next."""
         if read_only:
             return None
-        age, self.retry_age = self.retry_age, None
+        age = self.retry_age
+        self.retry_age = None
         return age
 
     def keep_age(self, block: Block) -> None:
@@ -136,7 +137,8 @@ class Transactions:
 
     def leave(self, *, keep_settings: bool) -> Block:
         """Detach the current transaction for the caller to commit or roll back. This ends its queries and SET LOCAL."""
-        block, self.current = self.current, None
+        block = self.current
+        self.current = None
         if block is None:
             raise InternalError("no transaction to end")
         self.queries.end()
@@ -306,7 +308,8 @@ class Transactions:
         block also has a catalog lease, an error may stem from an inconsistent view (K4), and the deciding commit
         request must not be interrupted (M7).
         """
-        age, self.inherited_age = self.inherited_age, None
+        age = self.inherited_age
+        self.inherited_age = None
         deadline = RetryDeadline(lock_wait_us)
         notice_count = len(self.context.notices)
         advisory_counts = self.context.locks.session_counts()

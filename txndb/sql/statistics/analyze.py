@@ -60,7 +60,8 @@ async def analyze(
 ) -> Analysis:
     """Analyze the named columns, or all if there are no names. The others keep their `earlier` statistics."""
     analyzer = _Analyzer(view, table, default_target, names)
-    own, inherited = None, None
+    own = None
+    inherited = None
     if not table.strategy:
         own = await analyzer.run([table], "n_distinct")
     if table.strategy or table.child_ids:
@@ -91,7 +92,8 @@ class _Analyzer:
     """Computes the statistics of the chosen columns of one table."""
 
     def __init__(self, view: ReadView, table: TableDesc, default_target: int, names: Collection[str]) -> None:
-        self._view, self._table = view, table
+        self._view = view
+        self._table = table
         self._columns: list[tuple[ColumnKey, ColumnDesc, int]] = []
         for key, column in keyed_columns(table).items():
             target = recorded(column).get("attstattarget", -1)

@@ -63,7 +63,8 @@ def value_codec(column: ColumnDesc) -> tuple[Callable[[Any], bytes], Callable[[b
 
 def column_statistics(table: TableDesc, records: Iterable[ColumnRecord]) -> dict[int, ColumnStatistics]:
     """Decode the records, by position, of those columns that still exist and still have the same type."""
-    columns, found = keyed_columns(table), {}
+    columns = keyed_columns(table)
+    found = {}
     for record in records:
         column = columns.get(record.key)
         if column is not None and column.type_oid == record.type_oid:

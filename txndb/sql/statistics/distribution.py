@@ -39,7 +39,8 @@ def distribution(
 ) -> ColumnRecord:
     """Describe a column from a sample, in primary key order, of its `rows` values. Each list has at most about `target`
     entries, and together they take at most about `bytes_max`."""
-    type_, (encode, _) = column_type(column), value_codec(column)
+    type_ = column_type(column)
+    (encode, _) = value_codec(column)
     if not has_histogram(type_):
         sample = _evenly(sample, NESTED_VALUES_MAX)
     values = [value for value in sample if value is not None]
@@ -52,7 +53,8 @@ def distribution(
         examples = list(map(encode, _evenly(narrow, min(target, EXAMPLES_MAX))))
         return ColumnRecord(key, column.type_oid, null_fraction, 0.0, width, histogram=examples)
     keys = _sort_keys(type_, narrow)
-    counts, value_of = Counter(keys), dict(zip(keys, narrow, strict=True))
+    counts = Counter(keys)
+    value_of = dict(zip(keys, narrow, strict=True))
     yield_point(len(keys))
     distinct = _distinct(list(counts.values()), len(values), rows * (1 - null_fraction))
     common = _common(counts, len(values), len(sample), rows, distinct, target)
@@ -122,7 +124,8 @@ def _sorted_places(keys: list[Any]) -> list[int]:
 def _distinct(counts: list[int], sampled: int, total: float) -> float:
     """Estimate the distinct values among `total`, from the counts of the narrow ones among `sampled`."""
     wide = sampled - sum(counts)
-    seen, once = len(counts) + wide, counts.count(1) + wide
+    seen = len(counts) + wide
+    once = counts.count(1) + wide
     if once == seen:
         return float(round(total))
     estimate = sampled * seen / (sampled - once + once * sampled / total)
@@ -164,6 +167,7 @@ def _correlation(order: list[int]) -> float | None:
     count = len(order)
     if count < 2:
         return None
-    total, squares = (count - 1) * count // 2, (count - 1) * count * (2 * count - 1) // 6
+    total = (count - 1) * count // 2
+    squares = (count - 1) * count * (2 * count - 1) // 6
     products: int = sum(map(mul, order, range(count)))
     return (count * products - total * total) / (count * squares - total * total)

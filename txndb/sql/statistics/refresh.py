@@ -75,12 +75,17 @@ class Refresher:
     ) -> None:
         self.is_behind = True
         """Whether another node may have stored statistics that this one lacks."""
-        self._service, self._cache = service, service.cache
-        self._host, self._now_us, self._log, self._target = host, monotonic_us, log, target
+        self._service = service
+        self._cache = service.cache
+        self._host = host
+        self._now_us = monotonic_us
+        self._log = log
+        self._target = target
         self._scheduler = scheduler
         self._running = self._was_shared = self._has_started = False
         self._retry_us = self._catalog_version = 0
-        self._credit_us, self._credited_us = float(CREDIT_US_MAX), monotonic_us()
+        self._credit_us = float(CREDIT_US_MAX)
+        self._credited_us = monotonic_us()
         self._stored_us: dict[int, int] = {}
         self._thresholds: dict[int, float] = {}
         self._postponed: dict[int, _Postponed] = {}
@@ -110,7 +115,8 @@ class Refresher:
         """Return the tables that are written and have passed their thresholds, or whose postponement may be over."""
         due = []
         for table_id in {**self._cache.pending, **self._postponed}:
-            summary, postponed = self._cache.summary(table_id), self._postponed.get(table_id)
+            summary = self._cache.summary(table_id)
+            postponed = self._postponed.get(table_id)
             if postponed is None:
                 is_due = summary.changed > self._thresholds.get(table_id, -1)
             else:
@@ -130,7 +136,8 @@ class Refresher:
             self._running = False
 
     async def _round(self, to_store: list[int]) -> None:
-        service, cache = self._service, self._cache
+        service = self._service
+        cache = self._cache
         self.is_behind = False
         await service.catch_up()
         if not self._has_started:  # the node that wrote these tables may have stopped before it analyzed them
@@ -174,8 +181,10 @@ class Refresher:
 
     async def _examine(self, table_id: int) -> None:
         """Count a table if its size is unknown, and analyze it if it is due."""
-        cache, reading = self._cache, await self._service.reading()
-        table, before = reading.catalog.by_id(table_id), cache.summary(table_id)
+        cache = self._cache
+        reading = await self._service.reading()
+        table = reading.catalog.by_id(table_id)
+        before = cache.summary(table_id)
         self._postponed.pop(table_id, None)
         if not isinstance(table, TableDesc):
             return
@@ -206,7 +215,8 @@ class Refresher:
         return max(summary.changed, newer, abs(sum(one.rows for one in members) - summary.rows))
 
     async def _analyze_or_postpone(self, table: TableDesc, summary: TableSummary, is_urgent: bool) -> None:
-        service, cache = self._service, self._cache
+        service = self._service
+        cache = self._cache
         now_us = service.wall_us()
         interval_us = min(INTERVAL_US_MAX, INTERVAL_US_MIN << min(8, max(0, summary.autoanalyze_count - 1)))
         wait_us = summary.autoanalyze_us + interval_us - now_us

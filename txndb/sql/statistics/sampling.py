@@ -67,7 +67,8 @@ class Sample:
 
     async def _shrink(self, wanted: int) -> None:
         """Reduce the sample to a random subset, by Knuth's Algorithm S."""
-        old, self._taken = self._taken, []
+        old = self._taken
+        self._taken = []
         async for piece in in_turns(len(old), 4096):
             for at in piece:
                 if self._uniform() * (len(old) - at) <= wanted - len(self._taken):
@@ -90,7 +91,8 @@ class Sample:
 
 async def _pages(view: ReadView, codec: TableCodec) -> AsyncIterator[Sequence[Any]]:
     """Yield a table's encoded rows, a page at a time."""
-    start, end = codec.primary.start, codec.primary.end
+    start = codec.primary.start
+    end = codec.primary.end
     program = make_program(codec, codec.primary, {}, (), Codegen({}, 0), Rows())
     joined = program((), None) if program is not None and view.can_push_down(start, end) else b""
     async for batch in view.scan(start, end, program=joined):

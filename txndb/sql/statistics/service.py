@@ -64,7 +64,8 @@ class StatisticsService:
 
     async def reading(self) -> Reading:
         """Return a fresh snapshot. It holds no catalog lease, so that no DDL waits for its reader."""
-        at_us, view = self.wall_us(), self._kv.snapshot()
+        at_us = self.wall_us()
+        view = self._kv.snapshot()
         return Reading(view, (await self._leases.acquire_at(view)).catalog, at_us)
 
     # --- counting and analyzing
@@ -113,7 +114,8 @@ class StatisticsService:
         reader: object = None,
     ) -> tuple[Analyzed, int]:
         """Analyze the named columns, or all. Return the result and the number of rows in the sample."""
-        before, earlier = self.cache.summary(table.id), self.cache.distributions(table.id, reader)
+        before = self.cache.summary(table.id)
+        earlier = self.cache.distributions(table.id, reader)
         self.analyzing.append(table.id)
         try:
             found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
@@ -155,7 +157,8 @@ class StatisticsService:
 
     def _next_batch(self) -> dict[int, list[Event]]:
         """Choose the tables for one transaction. It ends once its analyses are large."""
-        batch, size = {}, 0
+        batch = {}
+        size = 0
         for table_id, events in islice(self.cache.storing.items(), TABLES_PER_TRANSACTION):
             batch[table_id] = events
             size += len(last_columns(events) or b"")
@@ -196,7 +199,8 @@ class StatisticsService:
                 await self._catch_up()
 
     async def _catch_up(self) -> None:
-        cache, view = self.cache, self._kv.snapshot()
+        cache = self.cache
+        view = self._kv.snapshot()
         entries = list((await read_log(view, self._sequence)).items())
         for first in range(0, len(entries), COLUMNS_PER_READ):
             part = entries[first : first + COLUMNS_PER_READ]

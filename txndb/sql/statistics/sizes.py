@@ -63,7 +63,8 @@ async def measure(
         return IndexSize(len(first), key_bytes, value_bytes, 1)
     if entries is not None:
         return IndexSize(entries, key_bytes, value_bytes, 1)
-    ranges, codec = await range_sizes(start, end), TableCodec(table)
+    ranges = await range_sizes(start, end)
+    codec = TableCodec(table)
     if len(ranges) <= 3:
         return IndexSize(await _count(view, codec, start, end), key_bytes, value_bytes, max(1, len(ranges)))
     inner = ranges[1:-1]

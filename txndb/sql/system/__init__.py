@@ -139,7 +139,8 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         if maker is not None and relation.schema == "information_schema":
             maker = partial(information_schema_acl.accessible, maker)
         built_in = constant_rows.get(relation.name, tuple)
-        of_cluster, of_sequences = hasattr(activity, relation.name), relation.name == "pg_sequences"
+        of_cluster = hasattr(activity, relation.name)
+        of_sequences = relation.name == "pg_sequences"
         may_wait = any(hasattr(module, relation.name) for module in _WAITING)
         per_session = of_cluster or may_wait or relation.name in _OF_SESSION
         table = virtual_table(relation, relations, maker, per_session=per_session, built_in=built_in)

@@ -136,7 +136,8 @@ _SUBSCRIPTS: Final = {"name": "raw_array_subscript_handler", "jsonb": "jsonb_sub
 
 
 def _io_functions(type_: SqlType) -> tuple[str, ...]:
-    name, definition = type_.name, DEFINITIONS.get(type_.element or type_.oid)
+    name = type_.name
+    definition = DEFINITIONS.get(type_.element or type_.oid)
     prefix = _PREFIXES.get(name, name if name in _WITHOUT_UNDERSCORE or type_.oid in REG_OIDS else f"{name}_")
     if type_.category in "ACER" and not type_.is_vector:
         kinds = {
@@ -161,12 +162,15 @@ def _io_functions(type_: SqlType) -> tuple[str, ...]:
 @lru_cache(maxsize=4096)
 def type_facts(oid: int) -> TypeFacts:
     type_ = type_by_oid(oid)
-    name, length, category = type_.name, type_.length, type_.category
+    name = type_.name
+    length = type_.length
+    category = type_.category
     align = "d" if category == "C" else _ALIGNMENTS.get(name) or {1: "c", 2: "s", 8: "d"}.get(length, "i")
     collation = _COLLATIONS.get(name, 100 * (category == "S"))
     if type_.element:
         element = type_facts(type_.element)
-        align, collation = "d" if element.align == "d" else "i", element.collation
+        align = "d" if element.align == "d" else "i"
+        collation = element.collation
     kind = {"P": "p", "X": "p", "C": "c", "E": "e", "R": "m" if oid in MULTIRANGES else "r"}.get(
         category, "b"
     )
@@ -206,9 +210,11 @@ def _registered_functions() -> Iterator[Function]:
 
 def _type_functions() -> Iterator[Function]:
     """Yield the types' input, output, receive and send functions, once per name."""
-    internal, cstring = INTERNAL_TYPE.oid, CSTRING.oid
+    internal = INTERNAL_TYPE.oid
+    cstring = CSTRING.oid
     for type_ in all_types():
-        own, names = type_.oid, type_facts(type_.oid).functions
+        own = type_.oid
+        names = type_facts(type_.oid).functions
         own = ANYARRAY.oid if names[0] == "array_in" else own
         is_generic = names[0] in ("array_in", "record_in", "range_in", "multirange_in")
         details = (OID.oid, INT4.oid) if is_generic or names[4] else ()
@@ -310,7 +316,8 @@ class Builtins:
     def _type_row(
         self, type_oid: int, name: str, schema_id: int, owner_id: int = ROOT_ROLE_ID
     ) -> dict[str, Any]:
-        type_, facts = type_by_oid(type_oid), type_facts(type_oid)
+        type_ = type_by_oid(type_oid)
+        facts = type_facts(type_oid)
         functions = (
             "typinput",
             "typoutput",
@@ -362,7 +369,8 @@ class Builtins:
             if (extension := type_extension(one.oid)) and extension not in unlisted:
                 yield self._type_row(one.oid, one.name, member_namespace(view, extension))
         yield from self._row_types(view.relations, of_extensions=True)
-        catalog, here = view.catalog, view.info.database_id
+        catalog = view.catalog
+        here = view.info.database_id
         relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
         rows = [
             TypeDesc(found.id, here, found.schema_id, found.name, composite=True, owner_id=found.owner_id)
@@ -428,7 +436,8 @@ def operator_oid(operator: Operator) -> int:
 def pg_operator(view: View) -> Iterator[Row]:
     unlisted = view.unlisted
     for operator in (one for one in chain(*OPERATORS.values()) if one.extension not in unlisted):
-        args, result = operator.args, operator.result.oid
+        args = operator.args
+        result = operator.result.oid
         yield {
             "oid": operator_oid(operator),
             "oprname": operator.name,

@@ -102,7 +102,8 @@ def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
 
 def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
     """List the edges of the dependency graph, and the internal dependencies that PostgreSQL has besides."""
-    catalog, here = view.catalog, view.info.database_id
+    catalog = view.catalog
+    here = view.info.database_id
     installed = {}
     for extension in catalog.extensions(here):
         installed[EXTENSIONS[extension.name].id] = own = locate(extension)

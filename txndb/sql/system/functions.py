@@ -99,7 +99,8 @@ def _relation(context: CatalogContext, oid: int) -> Relation | None:
 def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
     """Map oids to the schema and name of every relation, index and system relation of the session's database. The
     caller adds the oid that it looks up to the read set."""
-    catalog, database_id = context.catalog.tracking(None), context.info.database_id
+    catalog = context.catalog.tracking(None)
+    database_id = context.info.database_id
     key = ("pgcatalog relations", database_id)
     found: Any = catalog.derived.get(key)
     if found is None:
@@ -375,7 +376,8 @@ def size_of_text(text: str) -> int:
 
 def size_text(size: int) -> str:
     """pg_size_pretty: the largest unit that leaves fewer than 10240, rounded half away from zero."""
-    magnitude, sign = abs(size), "-" if size < 0 else ""
+    magnitude = abs(size)
+    sign = "-" if size < 0 else ""
     for name, unit in _SIZES:
         if unit == 1:
             if magnitude < 10 * 1024:

@@ -128,7 +128,8 @@ def size_columns(type_oid: int, typmod: int) -> dict[str, Any]:
         precision, scale = numeric_precision_scale(typmod) if typmod >= 0 else (None, None)
         return {"numeric_precision": precision, "numeric_precision_radix": 10, "numeric_scale": scale}
     if type_oid == INTERVAL.oid and typmod >= 0:
-        fields, precision = fields_of(typmod).upper(), typmod & 0xFFFF
+        fields = fields_of(typmod).upper()
+        precision = typmod & 0xFFFF
         known = precision <= 6
         if fields and known:
             fields += f"({precision})"

@@ -110,7 +110,8 @@ MAKERS: Final[dict[str, Maker]] = {
 
 def _subject(view: View, row: Row) -> Owned | None:
     """The stored object that a row is about."""
-    catalog, here = view.catalog, view.info.database_id
+    catalog = view.catalog
+    here = view.info.database_id
     if "specific_name" in row:
         found = catalog.by_id(int(row["specific_name"].rpartition("_")[2]))
         return found if isinstance(found, FunctionDesc) else None

@@ -89,7 +89,8 @@ def attributes(view: View) -> Iterator[Row]:
 
 def _typed_parts(view: View) -> Iterator[tuple[Row, int, ColumnDesc | ArgumentDesc]]:
     """Yield each column, attribute, domain, parameter and result, with its object and its number there."""
-    catalog, here = view.catalog, view.info.database_id
+    catalog = view.catalog
+    here = view.info.database_id
     tables = [table for table in catalog.tables(here) if not table.query]
     for found in _accessible(view, [*tables, *catalog.views(here), *catalog.types(here)]):
         domain = isinstance(found, TypeDesc) and found.base_oid

@@ -14,7 +14,9 @@ from txndb.sql.system.relations import Maker, Row, View
 
 def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
     """List the objects of one kind that views or routines use. Only their owners see them, as in PostgreSQL."""
-    catalog, here, may = view.catalog, view.info.database_id, view.info.acl_checker(view.catalog)
+    catalog = view.catalog
+    here = view.info.database_id
+    may = view.info.acl_checker(view.catalog)
     wanted = {"routine": (FunctionDesc,), "sequence": (SequenceDesc,)}.get(kind, (TableDesc, ViewDesc))
     users: list[Any] = [*catalog.functions(here)] if of_routines else [*catalog.views(here)]
     for user in users:

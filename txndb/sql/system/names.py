@@ -54,7 +54,8 @@ class BuiltinNames:
             return relation_name(context, oid)
         if kind in ("regoper", "regoperator"):
             return _operator_name(context, oid, typed=kind == "regoperator")
-        stored, path = by_oid(context, oid), context.info.search_path
+        stored = by_oid(context, oid)
+        path = context.info.search_path
         if isinstance(stored, FunctionDesc):
             return (signature_of if kind == "regprocedure" else qualified)(context.catalog, stored, path)
         found = self._builtins.by_oid.get(oid)

@@ -57,14 +57,16 @@ def _qualified_type(context: CatalogContext, oid: int) -> str:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
     if row["typelem"] and not row["typarray"]:
         return _qualified_type(context, row["typelem"]) + "[]"
-    name, known = row["typname"], DEFINITIONS.get(oid)
+    name = row["typname"]
+    known = DEFINITIONS.get(oid)
     if known and (known.title or name in ("bit", "interval", "numeric")) and '"' not in known.title:
         return known.title or known.name
     return _dotted(namespace_name(context, row["typnamespace"]), name)
 
 
 def _relation(context: CatalogContext, row: Row) -> Identity:
-    kind, schema = _RELATION_TYPES[row["relkind"]], namespace_name(context, row["relnamespace"])
+    kind = _RELATION_TYPES[row["relkind"]]
+    schema = namespace_name(context, row["relnamespace"])
     names = [schema, row["relname"]]
     shown = CatalogNames(context).name_of("regclass", row["oid"]) or _dotted(
         *names[schema in full_path(context) :]
@@ -80,7 +82,8 @@ def _column(context: CatalogContext, oid: int, number: int) -> Identity | None:
     row = rows_by(context, "pg_attribute", "attrelid", "attnum").get((oid, number))
     if row is None or row["attisdropped"]:
         return None
-    owner, name = _relation_at(context, oid), row["attname"]
+    owner = _relation_at(context, oid)
+    name = row["attname"]
     return owner._replace(
         type=f"{owner.type} column",
         description=f"column {name} of {owner.description}",
@@ -98,13 +101,15 @@ def _default(context: CatalogContext, row: Row) -> Identity:
 
 
 def _part(kind: str, name_column: str, owner_column: str, context: CatalogContext, row: Row) -> Identity:
-    owner, name = _relation_at(context, row[owner_column]), row[name_column]
+    owner = _relation_at(context, row[owner_column])
+    name = row[name_column]
     identity = f"{quote_ident(name)} on {owner.identity}"
     return Identity(kind, f"{kind} {name} on {owner.description}", identity, [*owner.names, name], [])
 
 
 def _constraint(context: CatalogContext, row: Row) -> Identity:
-    schema, name = namespace_name(context, row["connamespace"]), row["conname"]
+    schema = namespace_name(context, row["connamespace"])
+    name = row["conname"]
     if row["conrelid"]:
         return _part("constraint", "conname", "conrelid", context, row)._replace(
             type="table constraint", schema=schema
@@ -129,7 +134,8 @@ def _routine(context: CatalogContext, row: Row) -> Identity:
 
 
 def _operator(context: CatalogContext, row: Row) -> Identity:
-    schema, name = namespace_name(context, row["oprnamespace"]), row["oprname"]
+    schema = namespace_name(context, row["oprnamespace"])
+    name = row["oprname"]
     arguments = [_qualified_type(context, oid) for oid in (row["oprleft"], row["oprright"]) if oid]
     identity = f"{quote_ident(schema)}.{name}({','.join(['NONE', *arguments][-2:])})"
     description = f"operator {_shown(context, 'regoperator', row['oid'])}"
@@ -137,7 +143,8 @@ def _operator(context: CatalogContext, row: Row) -> Identity:
 
 
 def _type(context: CatalogContext, row: Row) -> Identity:
-    name, schema = _qualified_type(context, row["oid"]), namespace_name(context, row["typnamespace"])
+    name = _qualified_type(context, row["oid"])
+    schema = namespace_name(context, row["typnamespace"])
     shown = CatalogNames(context).name_of("regtype", row["oid"]) or row["typname"]
     return Identity("type", f"type {shown}", name, [name], [], schema, row["typname"])
 
@@ -160,15 +167,14 @@ def _in_schema(kind: str, relation: str, prefix: str, context: CatalogContext, r
     if f"{prefix}method" not in row:
         return Identity(kind, f"{kind} {shown}", _dotted(*names), names, [], *names)
     method = rows_by(context, "pg_am")[row[f"{prefix}method"]]["amname"]
-    description, identity = f"{kind} {shown} for access method {method}", f"{_dotted(*names)} USING {method}"
+    description = f"{kind} {shown} for access method {method}"
+    identity = f"{_dotted(*names)} USING {method}"
     return Identity(kind, description, identity, [method, *names], [], *names)
 
 
 def _default_acl(context: CatalogContext, row: Row) -> Identity:
-    role, objects = (
-        rows_by(context, "pg_roles")[row["defaclrole"]]["rolname"],
-        _DEFAULT_ACL_KINDS[row["defaclobjtype"]],
-    )
+    role = rows_by(context, "pg_roles")[row["defaclrole"]]["rolname"]
+    objects = _DEFAULT_ACL_KINDS[row["defaclobjtype"]]
     schemas = [namespace_name(context, row["defaclnamespace"])] if row["defaclnamespace"] else []
     description = (
         f"default privileges on new {objects.replace('tables', 'relations')} belonging to role {role}"
@@ -289,7 +295,8 @@ def _address(
 
     names = types(names) if kind in ("type", "cast", "domain constraint") else names
     arguments = types(arguments) if relation in ("pg_proc", "pg_operator", "pg_cast") else arguments
-    known, at = _addresses(context, relation), int(relation in ("pg_opclass", "pg_opfamily"))
+    known = _addresses(context, relation)
+    at = int(relation in ("pg_opclass", "pg_opfamily"))
     for candidate in (names, *([*names[:at], schema, *names[at:]] for schema in full_path(context))):
         if (found := known.get((kind, *candidate, "", *arguments))) is not None:
             return catalog_oid(relation), found, 0
@@ -329,7 +336,8 @@ def _of_record(
 
 
 def identity_functions() -> Iterator[CatalogFunction]:
-    address, texts = (OID, OID, INT4), TEXT_ARRAY
+    address = (OID, OID, INT4)
+    texts = TEXT_ARRAY
     yield CatalogFunction("pg_describe_object", address, TEXT, _description)
     yield _of_record(
         "pg_identify_object", address, _identity, type=TEXT, schema=TEXT, name=TEXT, identity=TEXT

@@ -87,7 +87,8 @@ def bound_definition(env: Any, oid: int) -> str | None:
     table = by_oid(env.session, oid)
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
-    bound, (parent,) = table.bound, parents_of(env.session.catalog, table)
+    bound = table.bound
+    (parent,) = parents_of(env.session.catalog, table)
     values, upper = (", ".join(_literals(env, parent, some)) for some in (bound.values, bound.upper))
     if bound.modulus:
         return f"FOR VALUES WITH (modulus {bound.modulus}, remainder {bound.remainder})"
@@ -102,12 +103,14 @@ def bound_definition(env: Any, oid: int) -> str | None:
 
 def _constraint_definition(env: Any, oid: int) -> str | None:
     """Return the partition constraint, which combines the bounds of all levels."""
-    table, found = by_oid(env.session, oid), list[str]()
+    table = by_oid(env.session, oid)
+    found = list[str]()
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
     for parent in ancestors_of(env.session.catalog, table):
         assert table.bound is not None  # only partitioned tables are above a partition
-        found, table = _conditions(env, parent, table.bound) + found, parent
+        found = _conditions(env, parent, table.bound) + found
+        table = parent
     return _joined("AND", found) if found else None
 
 
@@ -149,7 +152,8 @@ def _tree_nodes(context: CatalogContext) -> dict[int, tuple[int | None, bool]]:
 
 
 def _ancestors(context: CatalogContext, oid: int | None) -> list[tuple[int]]:
-    nodes, found = _tree_nodes(context), []
+    nodes = _tree_nodes(context)
+    found = []
     while oid in nodes:
         found.append((oid,))
         oid = nodes[oid][0]

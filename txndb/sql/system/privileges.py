@@ -60,7 +60,8 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
 
 def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
     """Find a stored object. For a system object, return the privileges of PUBLIC instead."""
-    names, catalog = CatalogNames(context), context.catalog
+    names = CatalogNames(context)
+    catalog = context.catalog
     if kind not in ALL:
         return USAGE * (kind == "language")
     oid = given
@@ -98,7 +99,8 @@ def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
 
 
 def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | None:
-    count, of_columns = 2 + (kind == "column"), kind.endswith("column")
+    count = 2 + (kind == "column")
+    of_columns = kind.endswith("column")
     may = _acl_checker(context, args, count)
     found = _find(context, "table" if of_columns else kind, args[-count])
     asked = _asked(
@@ -121,7 +123,8 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | Non
 
 
 def _has_role(context: CatalogContext, *args: Any) -> bool:
-    may, role_id = _acl_checker(context, args, 2), _role_id(context, args[-2])
+    may = _acl_checker(context, args, 2)
+    role_id = _role_id(context, args[-2])
     tests = {"MEMBER": may.is_member, "SET": may.is_member, "USAGE": may.acts_for}
     return any(
         (may.administers if option else tests[word])(role_id)

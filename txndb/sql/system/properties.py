@@ -50,7 +50,9 @@ def _of_index(context: CatalogContext, oid: int, name: str) -> bool | None:
 
 
 def _of_column(context: CatalogContext, oid: int, number: int, name: str) -> bool | None:
-    found, name, at = find_index(context, oid), name.lower(), number - 1
+    found = find_index(context, oid)
+    name = name.lower()
+    at = number - 1
     if found is None or not 0 <= at < len(found[1].columns + found[1].include):
         return None
     index = found[1]

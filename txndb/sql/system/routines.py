@@ -86,7 +86,8 @@ def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
 def data_type_columns(view: View, argument: ArgumentDesc | ColumnDesc, prefix: str = "") -> Row:
     oid = argument_oid(view.catalog, argument)
     owner: Any = view.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
-    type_, schema = type_by_oid(oid), schema_name(view, owner.schema_id) if owner else "pg_catalog"
+    type_ = type_by_oid(oid)
+    schema = schema_name(view, owner.schema_id) if owner else "pg_catalog"
     if extension := type_extension(oid):
         schema = extension_schema(CatalogContext(view.catalog, view.info), extension, schema)
     array = type_.element and type_.category == "A"

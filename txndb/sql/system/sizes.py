@@ -63,7 +63,9 @@ def _untracked(context: CatalogContext) -> CatalogContext:
 def _size(part: str, context: CatalogContext, oid: int, fork: str = "main") -> int | None:
     """Return the size of a relation's "table", "indexes" or "total", or None if there is no such relation."""
     context = _untracked(context)
-    catalog, here, named = context.catalog, context.info.database_id, relations_by_oid(context).get(oid)
+    catalog = context.catalog
+    here = context.info.database_id
+    named = relations_by_oid(context).get(oid)
     if named is None:
         return None
     if fork not in _FORKS:
@@ -72,7 +74,8 @@ def _size(part: str, context: CatalogContext, oid: int, fork: str = "main") -> i
             "invalid fork name",
             hint='Valid fork names are "main", "fsm", "vm", and "init".',
         )
-    found, schema = by_oid(context, oid), catalog.schema(named[0], here)
+    found = by_oid(context, oid)
+    schema = catalog.schema(named[0], here)
     if fork != "main":
         return 0
     if isinstance(found, TableDesc):
@@ -97,7 +100,8 @@ def _objects_bytes(context: CatalogContext, objects: Iterable[Descriptor]) -> in
 
 def _database_size(context: CatalogContext, name: str | int) -> int | None:
     context = _untracked(context)
-    catalog, may = context.catalog, context.info.acl_checker(context.catalog)
+    catalog = context.catalog
+    may = context.info.acl_checker(context.catalog)
     database = catalog.database(name) if isinstance(name, str) else catalog.by_id(name)
     if not isinstance(database, DatabaseDesc):
         if isinstance(name, str):
@@ -110,7 +114,8 @@ def _database_size(context: CatalogContext, name: str | int) -> int | None:
 
 def _tablespace_size(context: CatalogContext, name: str | int) -> int | None:
     context = _untracked(context)
-    catalog, found = context.catalog, name if isinstance(name, str) else _TABLESPACES.get(name)
+    catalog = context.catalog
+    found = name if isinstance(name, str) else _TABLESPACES.get(name)
     if found == "pg_default":
         return sum(_objects_bytes(context, [one, *catalog.contents(one.id)]) for one in catalog.databases())
     if found == "pg_global":

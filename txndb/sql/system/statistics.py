@@ -48,7 +48,8 @@ def _listed(context: CatalogContext, table: TableDesc, one: StatisticsDesc) -> t
 
 
 def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
-    catalog, here = context.catalog, context.info.database_id
+    catalog = context.catalog
+    here = context.info.database_id
     for table in catalog.tables(here):
         for one in table.statistics:
             if one.id == oid:

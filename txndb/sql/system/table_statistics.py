@@ -70,7 +70,8 @@ def _attributes(view: View) -> Iterator[_Attribute]:
 
 def _lists(view: View, one: _Attribute) -> tuple[list[str] | None, list[float] | None, list[str] | None]:
     """Return the most common values, their frequencies and the histogram."""
-    type_, found = column_type(one.column), one.found
+    type_ = column_type(one.column)
+    found = one.found
     show = text_formatter(type_, view.info.env)
     try:
         common = list(map(show, found.common_values))
@@ -84,7 +85,8 @@ def pg_stats(view: View) -> Iterator[Row]:
     """List the columns that the role may read, of tables in which no policy hides rows from it."""
     may = view.info.acl_checker(view.catalog)
     for one in _attributes(view):
-        table, found = one.table, one.found
+        table = one.table
+        found = one.found
         is_readable = (
             may.has_columns(table, SELECT, (one.column.position,))
             if one.relation is table
@@ -109,7 +111,8 @@ def pg_stats(view: View) -> Iterator[Row]:
 
 def pg_statistic(view: View) -> Iterator[Row]:
     for one in _attributes(view):
-        found, (common, frequencies, bounds) = one.found, _lists(view, one)
+        found = one.found
+        (common, frequencies, bounds) = _lists(view, one)
         correlation = None if found.correlation is None else [_real(found.correlation)]
         row: dict[str, Any] = {
             "starelid": one.relation.id,
@@ -186,7 +189,9 @@ def with_sizes(pg_class: Relation, rows: Rows) -> Rows:
     at = [column.name for column in pg_class.columns].index("relpages")
 
     def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
-        plain, reader, key = rows(catalog, info), _reader(info), ("pg_class sizes", info.database_id)
+        plain = rows(catalog, info)
+        reader = _reader(info)
+        key = ("pg_class sizes", info.database_id)
         cached: Any = catalog.derived.get(key)
         if reader is None and cached and cached[0] is plain and cached[1] == info.statistics.revision:
             return cached[2]  # type: ignore[no-any-return]

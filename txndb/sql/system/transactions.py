@@ -20,13 +20,15 @@ def _number(env: EvalContext) -> int:
 
 def _assigned_number(env: EvalContext) -> int | None:
     """Return the transaction's number if it has written, or has already been asked for its number."""
-    info, number = session_of(env).info, env.now_us() + UNIX_EPOCH_US
+    info = session_of(env).info
+    number = env.now_us() + UNIX_EPOCH_US
     txn = info.running and info.running.txn
     return number if info.numbered == number or (txn and txn.writes) else None
 
 
 def _export_snapshot(context: CatalogContext) -> str:
-    info, block = context.info, context.info.running
+    info = context.info
+    block = context.info.running
     assert block is not None
     identifier = block.export_snapshot(info.backend_pid)
     if block.explicit and block.txn is not None and not block.reads_committed:

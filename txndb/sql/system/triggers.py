@@ -139,13 +139,12 @@ def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) 
     found = next((pair for pair in _triggers(context) if pair[1].id == oid), None)
     if found is None:
         for _, table, key in (one for one in _disabled_keys(context) if one[0] == oid):
-            events, name = (
-                " OR ".join(_KEY_EVENTS),
-                qualified(context.catalog, table, context.info.search_path),
-            )
+            events = " OR ".join(_KEY_EVENTS)
+            name = qualified(context.catalog, table, context.info.search_path)
             return f"CREATE CONSTRAINT TRIGGER {quote_ident(key.name)} AFTER {events} ON {name} FOR EACH ROW"
         return None
-    (owner, t), path = found, context.info.search_path
+    (owner, t) = found
+    path = context.info.search_path
     names = {column.position: quote_ident(column.name) for column in owner.columns}
     columns = f" OF {', '.join(names[position] for position in t.columns)}" * bool(t.columns)
     tables = [

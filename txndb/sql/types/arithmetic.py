@@ -65,7 +65,8 @@ def int_mod(a: int, b: int) -> int:
 def shifter(bits: int, left: bool) -> Callable[[int, int], int]:
     """Return a shift function for one width. The count is taken modulo the machine word, and the result wraps."""
     mask = 63 if bits == 64 else 31
-    half, full = 1 << bits - 1, 1 << bits
+    half = 1 << bits - 1
+    full = 1 << bits
 
     def shift(value: int, count: int) -> int:
         result = value << (count & mask) if left else value >> (count & mask)

@@ -103,7 +103,11 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     )
 
 
-_EMPTY, _LOWER_INCLUDED, _UPPER_INCLUDED, _LOWER_INFINITE, _UPPER_INFINITE = 1, 2, 4, 8, 16
+_EMPTY = 1
+_LOWER_INCLUDED = 2
+_UPPER_INCLUDED = 4
+_LOWER_INFINITE = 8
+_UPPER_INFINITE = 16
 
 
 def _encode_range(value: str, encode: Encoder) -> bytes:
@@ -124,9 +128,11 @@ def _encode_multirange(encode: Encoder, value: str) -> bytes:
 
 
 def _decode_multirange(decode: Decoder, data: bytes) -> str:
-    found, at = [], 4
+    found = []
+    at = 4
     while at < len(data):
-        start, at = at + 4, at + 4 + int.from_bytes(data[at : at + 4], "big")
+        start = at + 4
+        at = at + 4 + int.from_bytes(data[at : at + 4], "big")
         found.append(decode(data[start:at]))
     if at != len(data) or data[:4] != _INT4.pack(len(found)):
         bad_binary("multirange")
@@ -136,7 +142,8 @@ def _decode_multirange(decode: Decoder, data: bytes) -> str:
 def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
     if not data:
         bad_binary("range")
-    flags, at = data[0], 1
+    flags = data[0]
+    at = 1
     if flags & _EMPTY:
         return ranges.EMPTY
     bounds: list[Any] = []
@@ -158,10 +165,12 @@ def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
     made = class_of(ctx.names.fields(oid))
     if data[:4] != _INT4.pack(len(made.types)):
         raise sql_error(SqlState.DATATYPE_MISMATCH, f"wrong number of columns, expected {len(made.types)}")
-    values, at = [], 4
+    values = []
+    at = 4
     for type_ in made.types:
         given, size = struct.unpack(">Ii", bytes(data[at : at + 8]).ljust(8))
-        start, at = at + 8, at + 8 + max(size, 0)
+        start = at + 8
+        at = at + 8 + max(size, 0)
         if size < -1 or at > len(data):
             raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "insufficient data left in message")
         if given != type_.oid and max(given, type_.oid) < USER_TYPES:
@@ -226,7 +235,10 @@ def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
             SqlState.DATATYPE_MISMATCH,
             "binary data has array element type that does not match the expected one",
         )
-    at, total, lengths, lower = _ARRAY_HEADER.size, 1, [], []
+    at = _ARRAY_HEADER.size
+    total = 1
+    lengths = []
+    lower = []
     for _ in range(count):
         length, low = _ARRAY_DIMENSION.unpack_from(data, at)
         at += _ARRAY_DIMENSION.size
@@ -238,7 +250,8 @@ def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
         lower.append(low)
     if not lengths or not total:
         return []
-    decode, items = binary_decoder(element, ctx), []
+    decode = binary_decoder(element, ctx)
+    items = []
     for _ in range(total):
         (size,) = _INT4.unpack_from(data, at)
         at += 4

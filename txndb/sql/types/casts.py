@@ -358,7 +358,8 @@ def _output_cast(source: SqlType) -> Cast:
 
 
 def _array_cast(source: SqlType, target: SqlType, context: Context) -> Cast | None:
-    source_element, target_element = element_of(source), element_of(target)
+    source_element = element_of(source)
+    target_element = element_of(target)
     if source_element is None or target_element is None:
         return None
     inner = find_cast(source_element, target_element, context)
@@ -401,7 +402,8 @@ def can_coerce(source_oid: int, target_oid: int) -> bool:
         return t.USER_TYPES <= source_oid < t.ROW_TYPES and source_oid % 2 == 0
     if source_oid == t.RECORD.oid and target_oid >= t.ROW_TYPES:
         return target_oid % 2 == 0  # field by field, which the binder does
-    source, target = find_type(source_oid), find_type(target_oid)
+    source = find_type(source_oid)
+    target = find_type(target_oid)
     if source is None or target is None:
         return False
     if target_oid == t.ANYNONARRAY.oid:

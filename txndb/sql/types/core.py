@@ -130,7 +130,8 @@ def _register(one: TypeDefinition) -> SqlType:
     DEFINITIONS[one.oid] = one
     if one.array and not one.element:
         _BY_OID[one.array] = SqlType(one.array, f"_{one.name}", "array", category="A", element=one.oid)
-    kind, length = one.values.kind, one.values.length
+    kind = one.values.kind
+    length = one.values.length
     _BY_OID[one.oid] = SqlType(
         one.oid, one.name, kind, -1, length, one.category, one.preferred, one.element, one.array
     )
@@ -164,7 +165,8 @@ MULTIRANGES: Final[dict[int, int]] = {}
 
 
 def _range(oid: int, prefix: str, element: SqlType, multirange: int, multirange_array: int) -> SqlType:
-    RANGE_ELEMENTS[oid], MULTIRANGES[multirange] = element.oid, oid
+    RANGE_ELEMENTS[oid] = element.oid
+    MULTIRANGES[multirange] = oid
     _define(multirange, multirange_array, f"{prefix}multirange", "R", Representation("str"))
     return _define(oid, oid + 1, f"{prefix}range", "R", Representation("str"))
 
@@ -224,7 +226,8 @@ MACADDR8: Final = _define(774, 775, "macaddr8", "U", values.MACADDR8)
 
 
 def _vector(oid: int, name: str, since: int, preferred: bool = False) -> SqlType:
-    values, modifier = embeddings.values_of(name), embeddings.modifier_of(name)
+    values = embeddings.values_of(name)
+    modifier = embeddings.modifier_of(name)
     return _define(
         oid, oid + 1, name, "U", values, "", modifier, preferred, stored_since=since, extension="vector"
     )
@@ -404,7 +407,8 @@ def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = Fals
     """
     dimensions = 0
     while name.endswith("[]"):
-        name, dimensions = name[:-2].rstrip(), dimensions + 1
+        name = name[:-2].rstrip()
+        dimensions = dimensions + 1
     found = _lookup_scalar(name, modifiers, quoted)
     if not dimensions:
         return found
@@ -470,5 +474,6 @@ def format_type(oid: int, typmod: int | None = None) -> str:
         return format_type(found.element, typmod) + "[]"
     if oid == BPCHAR.oid and typmod == -1:
         return "bpchar"
-    name, modifier = DEFINITIONS[oid].title or found.name, _modifier_of(oid)
+    name = DEFINITIONS[oid].title or found.name
+    modifier = _modifier_of(oid)
     return name if typmod is None or typmod < 0 or modifier is None else modifier.spell(name, typmod)

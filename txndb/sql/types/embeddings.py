@@ -90,7 +90,8 @@ def _parse(name: str, text: str, ctx: EvalContext) -> bytes:
 def _format(value: bytes) -> str:
     """Write each element with the fewest digits that read back the same. That is slow for a single float, so all
     that need no exponent are rounded at once, and the JSON encoder writes them."""
-    np, elements = numpy(), load(value)
+    np = numpy()
+    elements = load(value)
     is_plain = (abs(elements) > 1e-4) & (abs(elements) < 1e5)
     shortest = exact = np.where(is_plain, elements, 1).astype(float)
     exponents = np.floor(np.log10(abs(exact))).astype(int)
@@ -143,7 +144,9 @@ def _fit(typmod: int, explicit: bool) -> Callable[[bytes], bytes]:
 
 
 def values_of(name: str) -> Representation:
-    parse, encode, decode = partial(_parse, name), partial(_encode, name), partial(_decode, name)
+    parse = partial(_parse, name)
+    encode = partial(_encode, name)
+    decode = partial(_decode, name)
     return Representation("bytes", -1, parse, _format, encode, decode, _order_key, ("bytes", _order_key))
 
 
@@ -175,7 +178,9 @@ def check_dimensions(one: int, other: int) -> None:
 def elementwise(name: str, operation: str, a: bytes, b: bytes) -> bytes:
     """Add, subtract or multiply two vectors."""
     check_dimensions(dimensions(a), dimensions(b))
-    np, left, right = numpy(), load(a), load(b)
+    np = numpy()
+    left = load(a)
+    right = load(b)
     with np.errstate(all="ignore"):
         made = _rounded(name, getattr(np, operation)(left, right))
     if np.isinf(made).any():
@@ -210,6 +215,7 @@ def distances(operator: str, values: Sequence[bytes], query: bytes) -> Array:
     """Return the distance of each vector from `query`. There must be at least one."""
     for size in sorted(set(map(len, values))):
         check_dimensions(size // 4, dimensions(query))
-    step, point = 1 + _BATCH_BYTES // len(query), load(query)
+    step = 1 + _BATCH_BYTES // len(query)
+    point = load(query)
     parts = (load(b"".join(values[at : at + step])) for at in range(0, len(values), step))
     return numpy().concatenate([measure(operator, part.reshape(-1, len(point)), point) for part in parts])

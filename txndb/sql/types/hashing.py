@@ -35,7 +35,9 @@ def _of_bytes(data: bytes) -> int:
     for x, y, z in struct.iter_unpack("<3I", data[:whole]):
         a, b, c = _mixed(a + x, b + y, c + z)
     x, y, z = struct.unpack("<3I", data[whole:].ljust(12, b"\0"))
-    a, b, c = (a + x) & _WORD, (b + y) & _WORD, (c + (z << 8)) & _WORD
+    a = (a + x) & _WORD
+    b = (b + y) & _WORD
+    c = (c + (z << 8)) & _WORD
     for bits in (14, 11, 25, 16, 4, 14, 24):
         a, b, c = b, ((c ^ b) - _rotated(b, bits)) & _WORD, a
     return int(a << 32 | b)

@@ -56,12 +56,15 @@ def to_json(value: str) -> str:
 
 
 def _parse(text: str, ctx: EvalContext) -> str:
-    pairs, at, end = [], 0, len(parse_text_value(text, ctx).rstrip(BLANKS))
+    pairs = []
+    at = 0
+    end = len(parse_text_value(text, ctx).rstrip(BLANKS))
     while at < end:
         found = _PAIR.match(text, at)
         if found is None:
             raise sql_error(SqlState.SYNTAX_ERROR, f"syntax error in hstore, in the pair at position {at}")
-        key, value = _unescape(found[1] or found[2] or ""), _unescape(found[3] or found[4] or "")
+        key = _unescape(found[1] or found[2] or "")
+        value = _unescape(found[3] or found[4] or "")
         pairs.append((key, None if found[4] and value.lower() == "null" else value))
         at = found.end()
     return make(pairs)
@@ -88,7 +91,8 @@ def _encode(value: str) -> bytes:
 
 
 def _decode(data: bytes) -> str:
-    texts, at = [], 4
+    texts = []
+    at = 4
     while at < len(data):
         size = int.from_bytes(data[at : at + 4], signed=True)
         texts.append(None if size < 0 else decode_text(data[at + 4 : at + 4 + size]))

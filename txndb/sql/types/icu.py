@@ -42,7 +42,8 @@ def _functions() -> dict[str, Callable[..., Any]]:
     suffix = next(one for one in _SUFFIXES if hasattr(library, f"ucol_open{one}"))
     found = {name: getattr(library, name + suffix) for name in _SIGNATURES}
     for name, (result, *arguments) in _SIGNATURES.items():
-        found[name].restype, found[name].argtypes = result, arguments
+        found[name].restype = result
+        found[name].argtypes = arguments
     return found
 
 

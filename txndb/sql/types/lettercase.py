@@ -17,7 +17,8 @@ def _single(character: str, mapped: str) -> str:
 
 def initcap(value: str) -> str:
     """Each word's first letter in upper case, the others in lower case."""
-    out, inside = [], False
+    out = []
+    inside = False
     for character in value:
         out.append(_single(character, character.lower() if inside else character.upper()))
         inside = character.isalnum()

@@ -225,14 +225,16 @@ def merge(a: str, b: str) -> str:
     """inet_merge: the least network that holds both."""
     if not same_family(a, b):
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot merge addresses from different families")
-    (one, one_mask), (other, other_mask) = parts(a), parts(b)
+    (one, one_mask) = parts(a)
+    (other, other_mask) = parts(b)
     mask = min(one_mask, other_mask, one.max_prefixlen - (int(one) ^ int(other)).bit_length())
     return _text(_masked(one, mask), mask, cidr=True)
 
 
 def within_or_equal(a: str, b: str) -> bool:
     """a <<= b: whether a lies in the network of b."""
-    (inner, inner_mask), (outer, outer_mask) = parts(a), parts(b)
+    (inner, inner_mask) = parts(a)
+    (outer, outer_mask) = parts(b)
     if inner.version != outer.version or inner_mask < outer_mask:
         return False
     return _masked(inner, outer_mask) == _masked(outer, outer_mask)
@@ -278,7 +280,8 @@ def _bitwise(combine: Callable[[int, int], int]) -> Callable[[str, str], str]:
     def apply(a: str, b: str) -> str:
         if not same_family(a, b):
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot combine inet values of different sizes")
-        (left, left_mask), (right, right_mask) = parts(a), parts(b)
+        (left, left_mask) = parts(a)
+        (right, right_mask) = parts(b)
         return _moved(left, combine(int(left), int(right)), max(left_mask, right_mask))
 
     return apply

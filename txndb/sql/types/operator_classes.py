@@ -58,7 +58,8 @@ _SCALARS: Final = (
 
 
 def _all() -> Iterator[OperatorClass]:
-    make, old = OperatorClass, Since.SCHEMA_OBJECTS
+    make = OperatorClass
+    old = Since.SCHEMA_OBJECTS
     yield make(10064, "gin", "array_ops", t.ANYARRAY.oid, "array", ("@>", "&&"), since=old)
     yield make(10090, "gin", "jsonb_ops", t.JSONB.oid, "jsonb", _KEYS, since=old)
     yield make(10091, "gin", "jsonb_path_ops", t.JSONB.oid, "jsonb paths", ("@>",), False, since=old)
@@ -76,9 +77,11 @@ def _all() -> Iterator[OperatorClass]:
             yield make(oid, method, name, one.oid, "scalar", ("=",), True, f"btree_{method}")
     for at, method in enumerate(VECTOR_METHODS):
         for oid, (symbol, metric) in enumerate(DISTANCES.items(), 14210 + 10 * at):
-            name, is_default = f"vector_{metric}_ops", (method, metric) == ("ivfflat", "l2")
+            name = f"vector_{metric}_ops"
+            is_default = (method, metric) == ("ivfflat", "l2")
             yield make(oid, method, name, t.VECTOR.oid, "vector", (symbol,), is_default, "vector")
-            name, since = f"halfvec_{metric}_ops", Since.HALF_VECTORS
+            name = f"halfvec_{metric}_ops"
+            since = Since.HALF_VECTORS
             yield make(oid + 4, method, name, t.HALFVEC.oid, "vector", (symbol,), False, "vector", since)
 
 

@@ -81,7 +81,8 @@ class _Options:
             if flag in "ic":
                 self.ignore_case = flag == "i"
             elif flag in "nmpws":
-                self.lines, self.dot_stops = flag in "nmw", flag in "nmp"
+                self.lines = flag in "nmw"
+                self.dot_stops = flag in "nmp"
             elif flag in "xt":
                 self.expanded = flag == "x"
             elif flag == "q":
@@ -167,7 +168,9 @@ class _Translator:
             end = self.text.find(")", self.at)
             self.at = len(self.text) if end < 0 else end + 1
             return
-        start, repeatable, number = "(", True, 0
+        start = "("
+        repeatable = True
+        number = 0
         if self.text.startswith("(?", self.at):
             start = next((known for known in _GROUPS if self.text.startswith(known, self.at)), "")
             if not start:
@@ -211,7 +214,8 @@ class _Translator:
             return ""
         if found.end() == len(self.text):
             raise _invalid("braces {} not balanced")
-        least, most = _small(found[1]), _small(found[3] or found[1])
+        least = _small(found[1])
+        most = _small(found[3] or found[1])
         if self.text[found.end()] != "}" or max(least, most) > REPETITIONS_MAX or least > most:
             raise _invalid("invalid repetition count(s)")
         self.at = found.end() + 1
@@ -326,7 +330,8 @@ class _Translator:
         end = self.text.find(mark + "]", self.at + 2)
         if end < 0:
             raise _invalid("brackets [] not balanced")
-        name, self.at = self.text[self.at + 2 : end], end + 2
+        name = self.text[self.at + 2 : end]
+        self.at = end + 2
         return name
 
 
@@ -364,7 +369,8 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     text, flags = _without_prefix(text, flags)
     options = _Options(flags)
     if options.literal:
-        text, options.expanded = regex.escape(text), False
+        text = regex.escape(text)
+        options.expanded = False
     translator = _Translator(text, options)
     body = translator.run()
     choice = translator.ways > 1 or translator.repeats_group
@@ -443,8 +449,11 @@ def similar_to_regex(pattern: str, escape: str = "\\") -> str:
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
         raise sql_error(SqlState.INVALID_ESCAPE_SEQUENCE, "invalid escape string", hint=hint)
-    out, at, in_bracket = ["^(?:"], 0, False
-    separators, quantifiers = [")(", ")(?:"], list[int]()
+    out = ["^(?:"]
+    at = 0
+    in_bracket = False
+    separators = [")(", ")(?:"]
+    quantifiers = list[int]()
     while at < len(pattern):
         character = pattern[at]
         if escape and not in_bracket and pattern.startswith(escape + '"', at):

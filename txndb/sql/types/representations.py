@@ -75,7 +75,8 @@ def invalid_syntax(type_name: str, text: str) -> NoReturn:
 
 def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
     """With `wraps` the type is unsigned, and also reads the signed number of the same bits."""
-    low, high = -(2 ** (bits - 1)), 2 ** (bits - 1 + wraps) - 1
+    low = -(2 ** (bits - 1))
+    high = 2 ** (bits - 1 + wraps) - 1
     safe = len(str(high))
 
     def parse(text: str, ctx: EvalContext) -> int:
@@ -183,7 +184,9 @@ def parse_bytea(text: str, ctx: EvalContext) -> bytes:
         return parse_hex(text[2:])
     if "\\" not in text:
         return text.encode()
-    out, data, at = bytearray(), text.encode(), 0
+    out = bytearray()
+    data = text.encode()
+    at = 0
     while at < len(data):
         if data[at] != 0x5C:
             out.append(data[at])
@@ -332,7 +335,8 @@ def encode_numeric(value: Decimal) -> bytes:
     while not groups[first]:
         first += 1
     if first:
-        groups, weight = groups[first:], weight - first
+        groups = groups[first:]
+        weight = weight - first
     flag = _NUMERIC_NEGATIVE if sign else _NUMERIC_POSITIVE
     return struct.pack(f"!HhHH{len(groups)}H", len(groups), weight, flag, scale, *groups)
 
@@ -374,7 +378,8 @@ def decode_numeric(data: bytes) -> Decimal:
 
 
 def struct_decoder(packer: struct.Struct, name: str) -> Decoder:
-    unpack, size = packer.unpack, packer.size
+    unpack = packer.unpack
+    size = packer.size
 
     def decode(data: bytes) -> Any:
         if len(data) != size:
@@ -394,7 +399,8 @@ def _decode_date(data: bytes) -> int:
 
 
 def _timestamp_decoder(with_zone: str) -> Decoder:
-    low, end = calendar.TIMESTAMP_MIN, calendar.TIMESTAMP_END
+    low = calendar.TIMESTAMP_MIN
+    end = calendar.TIMESTAMP_END
 
     def decode(data: bytes) -> int:
         if len(data) != 8:
@@ -460,7 +466,8 @@ def _integer(name: str, packer: struct.Struct) -> Representation:
 
 
 def _address(*, cidr: bool) -> Representation:
-    parse, key = _plain(network.parse_cidr if cidr else network.parse_inet), network.order_key
+    parse = _plain(network.parse_cidr if cidr else network.parse_inet)
+    key = network.order_key
     return _string(parse, None, network.encoder(cidr=cidr), network.decoder(cidr=cidr), key, ("str", key))
 
 

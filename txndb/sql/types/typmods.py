@@ -117,7 +117,8 @@ def _spell_numeric(name: str, typmod: int) -> str:
 
 
 def _spell_interval(name: str, typmod: int) -> str:
-    precision, spelled = typmod & 0xFFFF, f"{name} {interval.fields_of(typmod)}".rstrip()
+    precision = typmod & 0xFFFF
+    spelled = f"{name} {interval.fields_of(typmod)}".rstrip()
     return f"{spelled}({precision})" if precision <= TEMPORAL_PRECISION_MAX else spelled
 
 
@@ -127,7 +128,8 @@ def _rounding(round_: Callable[[Any, int], Any]) -> Fit:
 
 def _characters(name: str, assign: Callable[[str, int], str], cut: Callable[[str, int], str]) -> Modifier:
     def fit(typmod: int, explicit: bool) -> Callable[[str], str]:
-        convert, length = cut if explicit else assign, character_length(typmod)
+        convert = cut if explicit else assign
+        length = character_length(typmod)
         return lambda value: convert(value, length)
 
     return Modifier(partial(_length_typmod, name, CHARACTERS_MAX, VARLENA_HEADER_BYTES), _spell_length, fit)

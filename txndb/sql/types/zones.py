@@ -54,7 +54,8 @@ class Zone:
         if self.fixed is not None:
             return self.fixed
         wall = (_EPOCH + timedelta(microseconds=_into_range(local_us))).replace(tzinfo=self._info)
-        first, second = _offset_seconds(wall), _offset_seconds(wall.replace(fold=1))
+        first = _offset_seconds(wall)
+        second = _offset_seconds(wall.replace(fold=1))
         # A repeated hour has the smaller offset as its second reading (standard time); a skipped one keeps the
         # offset of before the jump, which is the first reading.
         return min(first, second)

@@ -230,16 +230,23 @@ class RaftLog:
     def _begin(self, recovered: recovery.Recovered | None, replay: recovery.Replay) -> None:
         """Write the tail (nothing, in a new log) as the first flush of a new segment, durably."""
         numbers = recovery.segment_numbers(self.disk)
-        body, count, previous, chain = b"", 0, Position(0, 0), 0
+        body = b""
+        count = 0
+        previous = Position(0, 0)
+        chain = 0
         if recovered is not None:
             for number, size in recovered.segments.items():
                 self._segments[number] = Segment(number, b"", 0)
                 self._segments[number].filled = size
             self._replicas = {replica.range_id: replica for replica in replay.replicas.values()}
-            self._tombstones, self._tombstone_segments = replay.tombstones, replay.tombstone_segments
-            self.floor, self.durable = recovered.floor, recovered.flush_number
+            self._tombstones = replay.tombstones
+            self._tombstone_segments = replay.tombstone_segments
+            self.floor = recovered.floor
+            self.durable = recovered.flush_number
             self._attested = previous = recovered.attested
-            body, count, chain = recovered.tail, recovered.tail_count, recovered.attested_chain
+            body = recovered.tail
+            count = recovered.tail_count
+            chain = recovered.attested_chain
         number = (numbers[-1] if numbers else 0) + 1
         segment, opening = self._new_segment(number, previous, chain)
         pending = self._seal_flush(segment, opening, body, count)
@@ -321,7 +328,8 @@ class RaftLog:
         queue = self._queue
         segment, opening = self._writable_segment()
         if self._floor_wanted and self._floor_after <= self.durable:
-            self.floor, self._floor_wanted = self._floor_wanted, 0
+            self.floor = self._floor_wanted
+            self._floor_wanted = 0
         self._maintain_floor(segment.number)
         self._is_drop_requested = False
         segment.moved_bytes += self._moved_bytes_queued
@@ -334,7 +342,10 @@ class RaftLog:
         body = b"".join(queue.parts)
         pending = self._seal_flush(segment, opening, body, queue.count)
         pending.caches = caches
-        queue.parts, queue.bytes, queue.count, queue.dirty = [], 0, 0, {}
+        queue.parts = []
+        queue.bytes = 0
+        queue.count = 0
+        queue.dirty = {}
         return pending
 
     def _writable_segment(self) -> tuple[Segment, bytes]:
@@ -361,7 +372,8 @@ class RaftLog:
         )
         data = b"".join((opening, header, body))
         pending = PendingFlush(self, number, segment, segment.end - len(opening), data)
-        pending.chain, pending.count = chain, count
+        pending.chain = chain
+        pending.count = count
         if self._obsolete_files or next(iter(self._segments)) < self.floor:
             pending.unlink = [
                 segment_name(n) for n in self._segments if n < self.floor
@@ -463,7 +475,8 @@ class RaftLog:
         for range_id, where in self._tombstone_segments.items():
             if where < wanted:
                 self._queue_tombstone(range_id)
-        self._floor_wanted, self._floor_after = wanted, self.durable + 1
+        self._floor_wanted = wanted
+        self._floor_after = self.durable + 1
 
     def _rewrite_short_tails(self, below: int) -> None:
         budget = self._options.rewrite_bytes_max
@@ -491,7 +504,8 @@ class RaftLog:
         if self._verified[0] != at:
             self._verified = (at, self._read_body(at >> 32, at & 0xFFFFFFFF))
         body = self._verified[1]
-        position, length = spot >> 32, spot & 0xFFFFFFFF
+        position = spot >> 32
+        length = spot & 0xFFFFFFFF
         stored = RECORD.unpack_from(body, position)
         if stored[0] != length or stored[4] != index or stored[5] != term:
             raise CorruptionError(f"the raft log's entry {index} is not where it was written")
@@ -532,7 +546,8 @@ class RaftLog:
         worker)."""
         if not self._has_reserve:
             return 0
-        free, options = self.disk.free_bytes(), self._options
+        free = self.disk.free_bytes()
+        options = self._options
         if free < 2 * size:
             self.disk.unlink(RESERVE_NAME)
             self.disk.sync_dir()

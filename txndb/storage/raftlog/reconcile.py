@@ -99,7 +99,8 @@ def reconcile(
 
 
 def _reconcile_replica(replica: ReplicaLog, state: AppliedState) -> list[Action]:
-    range_id, replica_id = replica.range_id, replica.replica_id
+    range_id = replica.range_id
+    replica_id = replica.replica_id
     position = (state.index, state.term)
     held = (
         replica.truncation[0] <= state.index <= replica.last_index()

@@ -251,7 +251,8 @@ def _walk_back(disk: Disk, head: _Loaded, numbers: list[int], floor: int) -> lis
     """(number, end, chain value there) of the segments from the floor to the head, oldest first."""
     chain = [(head.number, head.end, head.chain)]
     present = frozenset(numbers)
-    previous, last_crc = head.header.previous, head.header.previous_chain
+    previous = head.header.previous
+    last_crc = head.header.previous_chain
     while previous.segment >= max(floor, 1):
         if previous.segment not in present:
             raise CorruptionError(f"the raft log's file {segment_name(previous.segment)} is missing")
@@ -265,7 +266,8 @@ def _walk_back(disk: Disk, head: _Loaded, numbers: list[int], floor: int) -> lis
             raise CorruptionError(
                 f"the raft log's file {segment_name(previous.segment)} has a damaged header"
             )
-        previous, last_crc = header.previous, header.previous_chain
+        previous = header.previous
+        last_crc = header.previous_chain
     chain.reverse()
     return chain
 

@@ -156,7 +156,8 @@ class ReplicaLog:
 
     def longest_tail(self, bytes_max: int) -> int:
         """Return the first index of the longest suffix that takes at most `bytes_max`."""
-        size, index = 0, self.last_index()
+        size = 0
+        index = self.last_index()
         for word in reversed(self._spot):
             size += (word & 0xFFFFFFFF) + RECORD_BYTES
             if size > bytes_max:
@@ -194,8 +195,11 @@ class ReplicaLog:
         """Encode entries into the queue and note where they will be."""
         queue = self._queue
         parts = queue.parts
-        terms, spot = self._terms, self._spot
-        range_id, replica_id, pack = self.range_id, self.replica_id, ENTRY_RECORD.pack
+        terms = self._terms
+        spot = self._spot
+        range_id = self.range_id
+        replica_id = self.replica_id
+        pack = ENTRY_RECORD.pack
         position = begin = queue.bytes
         for entry in entries:
             data = entry.data

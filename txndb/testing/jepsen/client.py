@@ -187,7 +187,8 @@ class WireClient(RecordingClient):
         gateway = self._gateway
         if kind == "info" and gateway is not None and gateway.undecided:
             invoked = next(op for op in reversed(self._history.ops) if op.process == self.process)
-            from_s, to_s = gateway.heard_s - self._began_s, time.monotonic() - self._began_s
+            from_s = gateway.heard_s - self._began_s
+            to_s = time.monotonic() - self._began_s
             self.unknown_outcomes.append(
                 UnknownOutcome(invoked.index, gateway.node, from_s, to_s, error or "")
             )

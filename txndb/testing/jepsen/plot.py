@@ -110,7 +110,8 @@ class _Axes:
 
 
 def _legend(faults: Sequence[JournalEntry]) -> list[str]:
-    parts, x = [], float(LEFT)
+    parts = []
+    x = float(LEFT)
     kinds = [kind for kind in _BANDS if any(fault.kind == kind for fault in faults)]
     for name, colour, opacity in [(o, c, 1.0) for o, c in _OUTCOMES.items()] + [
         (k, _BANDS[k], 0.4) for k in kinds
@@ -126,7 +127,8 @@ def _legend(faults: Sequence[JournalEntry]) -> list[str]:
 def _bands(axes: _Axes, faults: Sequence[JournalEntry]) -> list[str]:
     parts = []
     for fault in faults:
-        left, right = axes.x(fault.from_s), axes.x(fault.to_s or axes.span_s)
+        left = axes.x(fault.from_s)
+        right = axes.x(fault.to_s or axes.span_s)
         parts.append(
             f'<rect x="{left:.1f}" y="{TOP}" width="{max(right - left, 1.0):.1f}" height="{2 * PANEL + GAP}" '
             f'fill="{_BANDS.get(fault.kind, "#999")}" fill-opacity="0.15">'
@@ -153,7 +155,8 @@ def _latency_panel(axes: _Axes, done: Sequence[Point]) -> list[str]:
     every = 1 + len(done) // POINTS_MAX
     sampled = [p for i, p in enumerate(done) if i % every == 0 or p.outcome == "info"]
     for point in sampled:
-        x, top = axes.x(point.from_s), y((point.to_s - point.from_s) * 1000)
+        x = axes.x(point.from_s)
+        top = y((point.to_s - point.from_s) * 1000)
         size = 3 if point.outcome == "info" else 1.6
         parts.append(
             f'<circle cx="{x:.1f}" cy="{top:.1f}" r="{size}" fill="{_OUTCOMES.get(point.outcome, "#000")}"/>'

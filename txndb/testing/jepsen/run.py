@@ -296,7 +296,8 @@ class Runner:
         (self.directory / "plot.svg").write_text(picture, "utf-8")
 
     def _report(self, failure: str) -> RoundReport:
-        plan, ops = self.plan, self.history.ops
+        plan = self.plan
+        ops = self.history.ops
         return RoundReport(
             ok=not failure and not self.violations,
             workload=plan.workload,

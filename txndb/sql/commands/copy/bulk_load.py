@@ -22,7 +22,8 @@ class BulkLoader:
     """A bulk loader that replaces the INSERT operator for one COPY."""
 
     def __init__(self, kv: KV, txn: Txn, target: ResultRelation) -> None:
-        codec, self._target = target.codec, target
+        codec = target.codec
+        self._target = target
         indexes = (codec.primary, *codec.secondary)
         self._entries = NewEntries(codec, indexes, unique_violation)
         self.writer = IndexWriter(kv, txn, codec.table.index_ids)
@@ -40,7 +41,9 @@ class BulkLoader:
 async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | None:
     """Return a bulk loader if the table qualifies. It does not if there is a savepoint, which could not undo the rows,
     or an end-of-statement check, which could not see the rows in flight."""
-    kv, txn, table = block.services.kv, block.txn, target.table
+    kv = block.services.kv
+    txn = block.txn
+    table = target.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
         return None
     if table.strategy or has_after_checks(

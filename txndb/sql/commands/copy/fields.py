@@ -66,7 +66,8 @@ class TextFields:
         self._field = re.compile(rf"((?>[^\\{delimiter}]++|\\.|\\\Z)*+)(?:{delimiter}|\Z)", re.DOTALL)
 
     def columns(self, records: list[str], width: int) -> list[Column] | None:
-        delimiter, null = self._delimiter, self._null
+        delimiter = self._delimiter
+        null = self._null
         text = "\n".join(records)
         if "\\" not in text:
             plain = _split_by_column(records, delimiter, width)
@@ -155,7 +156,8 @@ class CsvFields:
     def _apply_force(self, column: Column, at: int) -> Column:
         """A column under FORCE_NOT_NULL (the NULL string stays text) and FORCE_NULL (it is NULL in quotes too)."""
         null = self._null
-        no_null, unquoted = self._force_not_null[at], self._force_null[at]
+        no_null = self._force_not_null[at]
+        unquoted = self._force_null[at]
         if not no_null and not unquoted:
             return column
         return [
@@ -166,14 +168,16 @@ class CsvFields:
     def _rows(self, records: list[str]) -> list[list[Field]]:
         """Split records that contain quotes. Python's csv reader is right for fields that are quoted as a whole and
         contain no quote, but it cannot distinguish a quoted NULL string from an unquoted one."""
-        quote, null = self._quote, self._null
+        quote = self._quote
+        null = self._null
         read: list[list[str]] = []
         if quote == self._escape and records[-1].count(quote) % 2 == 0:
             with suppress(csv.Error):  # a field may be too long for it
                 read = list(csv.reader(records, delimiter=self._delimiter, quotechar=quote))
         if len(read) != len(records):
             return [self._split_quoted(record) for record in records]
-        doubled, quoted_null = quote * 2, quote + null + quote
+        doubled = quote * 2
+        quoted_null = quote + null + quote
         return [
             self._split_quoted(record)
             if doubled in record or quoted_null in record or quote in "".join(row) or not row
@@ -188,7 +192,9 @@ class CsvFields:
     def _split_doubled(self, record: str) -> list[Field]:
         """Split a record in which a quote is escaped by doubling it. Every second part between quotes is quoted, and an
         empty unquoted part stands for a quote."""
-        null, quote, delimiter = self._null, self._quote, self._delimiter
+        null = self._null
+        quote = self._quote
+        delimiter = self._delimiter
         parts = record.split(quote)
         last = len(parts) - 1
         if last % 2:
@@ -216,7 +222,8 @@ class CsvFields:
 
     def _split_escaped(self, record: str) -> list[Field]:
         """Split a record whose escape character differs from its quote character."""
-        null, escape = self._null, self._escape
+        null = self._null
+        escape = self._escape
         found: list[Field] = []
         field = ""
         quoted = False

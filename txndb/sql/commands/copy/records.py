@@ -77,7 +77,8 @@ class TextSplitter:
         """Whether those pieces may contain an end marker or a line end of another style."""
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        text, self._held = self._held + text, ""
+        text = self._held + text
+        self._held = ""
         if not last and not broken:
             whole = _whole_escapes(text)
             text, self._held = text[:whole], text[whole:]
@@ -180,9 +181,11 @@ class CsvSplitter:
         self._special = False
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        text, self._held = self._held + text, ""
+        text = self._held + text
+        self._held = ""
         if not last and not broken and text.endswith("\r"):
-            text, self._held = text[:-1], "\r"
+            text = text[:-1]
+            self._held = "\r"
         records: list[str] = []
         if not self.line_end:
             text = self._split_first(text, records)
@@ -251,7 +254,8 @@ class CsvSplitter:
         if quote == self._escape:
             self._state ^= text.count(quote) & 1
             return
-        state, at = self._state, 0
+        state = self._state
+        at = 0
         if state == 2:
             at = int(text[0] in (quote, self._escape))
             state = 1
@@ -295,13 +299,15 @@ class CsvSplitter:
 
 def within_quotes(layout: Layout) -> re.Pattern[str]:
     """Return a pattern for the special sequences inside quotes: an escape sequence, or the closing quote."""
-    quote, escape = re.escape(layout.quote), re.escape(layout.escape)
+    quote = re.escape(layout.quote)
+    escape = re.escape(layout.escape)
     return re.compile(f"{escape}[{escape}{quote}]?|{quote}")
 
 
 def quoted_part(layout: Layout) -> str:
     """A quoted part of a field, as a regular expression; its group is what stands between the quotes."""
-    quote, escape = re.escape(layout.quote), re.escape(layout.escape)
+    quote = re.escape(layout.quote)
+    escape = re.escape(layout.escape)
     if quote == escape:
         return f"{quote}((?>[^{quote}]++|{quote}{quote})*+){quote}"
     return f"{quote}((?>[^{quote}{escape}]++|{escape}[{escape}{quote}]?+)*+){quote}"

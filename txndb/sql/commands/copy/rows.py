@@ -91,7 +91,8 @@ class RowReader:
 
     def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
-        decoder, splitter = self._decoder, self._splitter
+        decoder = self._decoder
+        splitter = self._splitter
         if splitter.ended:
             return
         text = decoder.feed(piece, last=last)

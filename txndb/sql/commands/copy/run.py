@@ -268,7 +268,8 @@ def _stored_rows(found: Executable) -> Batch:
     if rowid is None:
         return batch_project(gen, cells)
     cells[rowid.position] = Col(column_type(rowid), count)
-    project, floor = batch_project(gen, cells), rowid.min_rowid
+    project = batch_project(gen, cells)
+    floor = rowid.min_rowid
 
     def with_rowids(rows: Any, params: Any, context: Any) -> Any:
         """Hidden row ids are drawn together, as one more column."""

@@ -21,7 +21,9 @@ _LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\
 def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Sequence[Row]], list[bytes]]:
     """A function that gives the line of each row."""
     writers = _writers(layout, layout.force_quote, len(formatters))
-    null, delimiter, encoding = layout.null, layout.delimiter, layout.encoding
+    null = layout.null
+    delimiter = layout.delimiter
+    encoding = layout.encoding
 
     def fields(column: Sequence[Any], format_: Formatter, write: ColumnWriter) -> list[str]:
         if None not in column:
@@ -67,7 +69,9 @@ def _text_column(delimiter: str) -> ColumnWriter:
 
 
 def _csv_column(layout: Layout, force: bool, single: bool) -> ColumnWriter:
-    null, quote, escape = layout.null, layout.quote, layout.escape
+    null = layout.null
+    quote = layout.quote
+    escape = layout.escape
     special = re.compile("[\r\n" + re.escape(layout.delimiter) + re.escape(quote) + "]")
     alone = {null, "\\."} if single else {null}
     """Texts that mean something else without quotes: NULL, and on a line of its own the end of the data."""

@@ -111,14 +111,16 @@ class _AclChange:
     """The change that one GRANT or REVOKE makes to ACLs."""
 
     def __init__(self, c: DdlContext, node: Grant) -> None:
-        self._c, self._node = c, node
+        self._c = c
+        self._node = node
         self._grantees = [grantee_id(c, name) for name in node.roles]
         if node.gives and node.option and PUBLIC in self._grantees:
             raise sql_error(SqlState.INVALID_GRANT_OPERATION, "grant options can only be granted to roles")
 
     def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
         """Apply the change to one ACL. For a column's ACL, `above` is the ACL of its table."""
-        node, options = self._node, grant_options(self._c, owner_id)
+        node = self._node
+        options = grant_options(self._c, owner_id)
         for grantee in self._grantees:
             if not node.gives:
                 taken = AclItem(grantee, grantor_id, "" if node.option else letters, letters)
@@ -161,7 +163,8 @@ class _AclChange:
         return self.of_list(acl, allowed, grantor_id, found.owner_id, above)
 
     def of_object(self, found: Owned) -> Owned:
-        kind, privileges = kind_of(found), self._node.privileges
+        kind = kind_of(found)
+        privileges = self._node.privileges
         asked = ordered(
             "".join(_letters(one, kind, ALL[_kind(self._node)]) for one in privileges if not one.columns)
         )
@@ -221,7 +224,8 @@ def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
 
 async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
     c.needs("changes of privileges", node.pos)
-    kind, change = _kind(node.change), _AclChange(c, node.change)
+    kind = _kind(node.change)
+    change = _AclChange(c, node.change)
     if any(one.columns for one in node.change.privileges):
         raise sql_error(SqlState.INVALID_GRANT_OPERATION, "default privileges cannot be set for columns")
     if kind == "schema" and node.schemas:

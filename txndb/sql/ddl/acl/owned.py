@@ -30,7 +30,8 @@ from txndb.sqlstate import SqlState
 
 def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
     """Return the databases, and the objects of this one, that name one of the roles; and the schema `public`."""
-    here, public = c.info.database_id, c.catalog.by_id(PUBLIC_SCHEMA_ID)
+    here = c.info.database_id
+    public = c.catalog.by_id(PUBLIC_SCHEMA_ID)
     assert isinstance(public, SchemaDesc)
     found = {one.id: one for role_id in sorted(role_ids) for one in c.catalog.dependents(role_id)}
     others = [

@@ -47,7 +47,8 @@ def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc
 
 
 def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strategy: str) -> KeyPart:
-    expr, what = element.expr, "partition key expressions"
+    expr = element.expr
+    what = "partition key expressions"
     if any(isinstance(n, ast.ColumnRef) and n.parts[-1] in SYSTEM_COLUMNS for n in nodes_in(expr)):
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
@@ -55,7 +56,8 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
             position=element.pos,
         )
     bound = bind_index_expression(c.statement(), table, expr, what)
-    type_, used = bound.type, [table.column_at(position) for position in columns_of(bound)]
+    type_ = bound.type
+    used = [table.column_at(position) for position in columns_of(bound)]
     if not used or any(column.generated is not None for column in used):
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
@@ -101,7 +103,8 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
             f"invalid bound specification for a {parent.strategy} partition",
             position=node.pos if node.strategy else 0,
         )
-    partition_bounds, made = bounds_of(c.catalog, parent), PartitionBound()
+    partition_bounds = bounds_of(c.catalog, parent)
+    made = PartitionBound()
     if node.strategy == "hash":
         if node.remainder >= node.modulus:
             raise sql_error(

@@ -39,7 +39,8 @@ def merged_columns(
     for column in [
         inherited_column(c, parent, one) for parent in parents for one in visible_columns(parent).values()
     ]:
-        name, known = column.name, made.setdefault(column.name, column)
+        name = column.name
+        known = made.setdefault(column.name, column)
         if known is column:
             continue
         c.note(f'merging multiple inherited definitions of column "{name}"')
@@ -126,7 +127,8 @@ def with_inherited_checks(c: DdlContext, table: TableDesc, parents: Sequence[Tab
 
 def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
     """Raise 42804 unless a table has all the columns and CHECKs that it would inherit from the parent."""
-    columns, checks = visible_columns(child), {check.name: check for check in child.checks}
+    columns = visible_columns(child)
+    checks = {check.name: check for check in child.checks}
     if parent.strategy and (more := columns.keys() - visible_columns(parent).keys()):
         raise sql_error(
             SqlState.DATATYPE_MISMATCH,

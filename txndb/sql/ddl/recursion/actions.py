@@ -43,7 +43,9 @@ class AlterRecursion:
     """Applies the actions of one ALTER TABLE statement to a table and its descendants."""
 
     def __init__(self, c: DdlContext, perform: Perform, *, only: bool) -> None:
-        self._c, self._perform, self._only = c, perform, only
+        self._c = c
+        self._perform = perform
+        self._only = only
 
     def _children(self, table: TableDesc) -> Iterator[TableDesc]:
         """Yield the table's children lazily, so that each descriptor reflects the changes so far."""
@@ -116,7 +118,8 @@ class AlterRecursion:
                 await self._do(table, action)
 
     async def _set_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
-        name, catalog = column_of(table, action.column).name, self._c.catalog
+        name = column_of(table, action.column).name
+        catalog = self._c.catalog
         if not action.not_null and any(column_of(one, name).not_null for one in ancestors_of(catalog, table)):
             raise sql_error(
                 SqlState.INVALID_TABLE_DEFINITION, f'column "{name}" is marked NOT NULL in parent table'

@@ -76,7 +76,8 @@ def _can_attach(
 async def _make_child_index(
     c: DdlContext, child: TableDesc, parent: TableDesc, whole: IndexDesc
 ) -> IndexDesc:
-    names, primary = tuple(parent.column_at(p).name for p in whole.columns), whole.id == parent.primary.id
+    names = tuple(parent.column_at(p).name for p in whole.columns)
+    primary = whole.id == parent.primary.id
     options = recorded(whole).get("reloptions", ())  # `lists` and `bucket_count` shape the index
     storage = ast.Storage(options=tuple(tuple(one.split("=", 1)) for one in options))
     if whole.constraint:
@@ -127,7 +128,8 @@ def _index(c: DdlContext, name: ast.Name) -> tuple[TableDesc, IndexDesc]:
 
 def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
     """Run ALTER INDEX … ATTACH PARTITION."""
-    (parent, whole), (child, part) = _index(c, name), _index(c, action.name)
+    (parent, whole) = _index(c, name)
+    (child, part) = _index(c, action.name)
     message = f'cannot attach index "{part.name}" as a partition of index "{whole.name}"'
     if not parent.strategy:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, message)

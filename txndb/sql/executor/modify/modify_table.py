@@ -30,7 +30,8 @@ class ModifyTable:
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
         self._dml = dml = CompiledDml(builder, plan, row_at_a_time)
-        self.target, self.row_at_a_time = dml.target, row_at_a_time
+        self.target = dml.target
+        self.row_at_a_time = row_at_a_time
         self._is_insert = isinstance(plan, InsertPlan)
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
         if self._is_insert or dml.is_merge or self.target.is_view:
@@ -55,7 +56,8 @@ class ModifyTable:
             else:
                 await state.modify_rows(await self._input.collect(x))
             return state.finish()
-        rows, dml = await self._input.collect(x), self._dml
+        rows = await self._input.collect(x)
+        dml = self._dml
         if self._is_insert:
             return await self.insert(rows, x)
         if dml.router is not None or self._joined:
@@ -89,7 +91,8 @@ class ModifyTable:
                 await state.modify_rows(rows)
                 state.finish()
 
-        routines, table = routines_of(x.env), table_of(x.catalog, self.target.table.id)
+        routines = routines_of(x.env)
+        table = table_of(x.catalog, self.target.table.id)
         routines.trigger_depth += 1  # in PostgreSQL the action is itself a trigger
         try:
             with session_of(x.env).info.identity.acting_as(x.catalog, table.owner_id):

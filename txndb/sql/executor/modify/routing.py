@@ -60,8 +60,11 @@ class TupleRouter:
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
         assert plan.inheritance is not None
-        self._builder, self._plan, self._layout = builder, plan.inheritance, plan.layout
-        self._width, self._row_at_a_time = plan.table.next_position, row_at_a_time
+        self._builder = builder
+        self._plan = plan.inheritance
+        self._layout = plan.layout
+        self._width = plan.table.next_position
+        self._row_at_a_time = row_at_a_time
         self.table = self._plan.table
         self._children: dict[int, ChildRelation] = {}
         self._in_bounds = row_condition(Codegen(plan.layout, builder.param_count), (self._plan.condition,))
@@ -87,7 +90,8 @@ class TupleRouter:
 
     def route(self, row: Row, x: ExecContext) -> ResultRelation:
         """Return the partition for a new row; raise 23514 if there is none."""
-        at, levels = self.table.id, self._plan.levels
+        at = self.table.id
+        levels = self._plan.levels
         if not self._in_bounds(row, x.params, x.env):
             name = self.table.name
             raise sql_error(
@@ -96,7 +100,8 @@ class TupleRouter:
                 **table_fields(self.table),
             )
         while at in levels:
-            level, key = levels[at], self._keys[at](row, x.params, x.env)
+            level = levels[at]
+            key = self._keys[at](row, x.params, x.env)
             at = level.partition_bounds.find(key)
             if not at:
                 raise _no_partition(level, key, x)
@@ -118,7 +123,8 @@ class TupleRouter:
 
 
 def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
-    table, pairs = level.table, zip(level.partition_bounds.types, key, strict=True)
+    table = level.table
+    pairs = zip(level.partition_bounds.types, key, strict=True)
     names = ", ".join(part.label for part in table.partition_key)
     values = ", ".join(
         "null" if value is None else format_text(type_, value, x.env) for type_, value in pairs

@@ -38,7 +38,9 @@ class _RelationState:
     def __init__(
         self, relation: ResultRelation, triggers: dict[str, Triggers], snapshot: StatementSnapshot
     ) -> None:
-        self.relation, self.triggers, self._snapshot = relation, triggers, snapshot
+        self.relation = relation
+        self.triggers = triggers
+        self._snapshot = snapshot
         self.changes = {event: RowChanges(relation.table, [], []) for event in triggers}
 
     def is_own(self, row: Row) -> bool:
@@ -86,8 +88,11 @@ class ModifyState:
     """One row-at-a-time execution. Creating it fires the BEFORE STATEMENT triggers."""
 
     def __init__(self, dml: CompiledDml, x: ExecContext, snapshot: StatementSnapshot) -> None:
-        self._dml, self._x, self._snapshot = dml, x, snapshot
-        table, is_plain = dml.target.table, dml.router is None
+        self._dml = dml
+        self._x = x
+        self._snapshot = snapshot
+        table = dml.target.table
+        is_plain = dml.router is None
         self._triggers = {
             event: Triggers(x, table, event, dml.assigned, rows=is_plain) for event in dml.events
         }
@@ -110,7 +115,8 @@ class ModifyState:
 
     async def insert_rows(self, rows: Rows) -> None:
         """Process a batch of the source of an INSERT or COPY."""
-        x, router = self._x, self._dml.router
+        x = self._x
+        router = self._dml.router
         if router is None:
             await self._dml.target.lock_new_keys(rows, x, self._dml.conflict)
         else:
@@ -127,7 +133,8 @@ class ModifyState:
 
     async def modify_rows(self, rows: Rows) -> None:
         """Process the input of an UPDATE, DELETE or MERGE."""
-        x, dml = self._x, self._dml
+        x = self._x
+        dml = self._dml
         for row in rows:
             await x.yield_to_loop(ROW_WORK)
             action = next(
@@ -150,9 +157,11 @@ class ModifyState:
 
     async def _prepare_insert(self, row: Row, event: str) -> tuple[_RelationState, Row | None]:
         """Route a new row, fire its BEFORE triggers and check it. The row is None if a trigger skips it."""
-        x, router = self._x, self._dml.router
+        x = self._x
+        router = self._dml.router
         relation = self._dml.target if router is None else router.route(row, x)
-        state, (stored,) = self._state(relation), await relation.from_root([row], x)
+        state = self._state(relation)
+        (stored,) = await relation.from_root([row], x)
         triggers = state.triggers["INSERT"]
         new = triggers.before(None, stored)
         if new is None:
@@ -162,7 +171,8 @@ class ModifyState:
         return state, await relation.complete(new, x, event)
 
     async def _insert(self, row: Row) -> None:
-        x, conflict = self._x, self._dml.conflict
+        x = self._x
+        conflict = self._dml.conflict
         state, new = await self._prepare_insert(row, "INSERT")
         if new is None:
             return
@@ -179,7 +189,9 @@ class ModifyState:
 
     async def _update(self, state: _RelationState, old: Row, read: Row, values: Row) -> None:
         """Update the stored row `old`. `read` is the input row that it came from, and `values` the new root row."""
-        x, dml, relation = self._x, self._dml, state.relation
+        x = self._x
+        dml = self._dml
+        relation = state.relation
         new = state.triggers["UPDATE"].before(old, relation.updated(old, values, dml.assigned))
         if new is None:
             return
@@ -193,7 +205,9 @@ class ModifyState:
 
     async def _move(self, source: _RelationState, old: Row, new: Row) -> tuple[_RelationState, Row | None]:
         """Delete a row from its partition, and insert its new version into another."""
-        x, relation, root_id = self._x, source.relation, self._dml.target.table.id
+        x = self._x
+        relation = source.relation
+        root_id = self._dml.target.table.id
         if self._dml.conflict is not None:
             raise FeatureNotSupportedError("ON CONFLICT DO UPDATE cannot move a row to another partition")
         for parent in takewhile(lambda table: table.id != root_id, ancestors_of(x.catalog, relation.table)):
@@ -219,7 +233,8 @@ class ModifyState:
 
     def _finish_row(self, event: str, old: Row | None, new: Row | None) -> None:
         """Apply check options, transition tables and RETURNING to a written row, which has the root layout."""
-        x, dml = self._x, self._dml
+        x = self._x
+        dml = self._dml
         for name, holds in dml.check_options:
             if new is not None and not holds(new, x.params, x.env):
                 raise sql_error(

@@ -42,7 +42,8 @@ class CompiledDml:
     """The parts of a DML statement. A part that the statement does not need is None or empty."""
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
-        params, self.width = builder.param_count, plan.table.next_position
+        params = builder.param_count
+        self.width = plan.table.next_position
         self.router = None if plan.inheritance is None else TupleRouter(builder, plan, row_at_a_time)
         own = plan
         if self.router is not None:  # the children check the constraints

@@ -71,7 +71,8 @@ class HashAggregate(Operator):
                 async for rows in self._groups(x, hold, self.input.batches(x), 0):
                     yield rows
                 return
-            states, count = self.start(), 0
+            states = self.start()
+            count = 0
             async for batch in self.input.batches(x):
                 count += len(batch)
                 if batch and not self.only_counts:
@@ -172,7 +173,8 @@ class FinalAggregate(Operator):
             return
         if not self.key_count and not groups:
             groups[()] = [spec.init() for spec, _ in self.specs]
-        finals, remaining = [spec.final for spec, _ in self.specs], iter(groups)
+        finals = [spec.final for spec, _ in self.specs]
+        remaining = iter(groups)
         while keys := list(islice(remaining, PAUSE_ROWS)):
             yield _finished(zip(*keys, strict=True), list(map(groups.__getitem__, keys)), finals)
             await x.yield_to_loop(len(keys))
@@ -196,7 +198,8 @@ class FinalAggregate(Operator):
         readers = [(at, read) for at, (_, read) in enumerate(self.specs) if read is not None]
         combine = [spec.combine for spec, _ in self.specs]
         for group in found:
-            key, states = tuple(group[:count]), group[count:]
+            key = tuple(group[:count])
+            states = group[count:]
             for at, read in readers:
                 states[at] = read(states[at])
             known = groups.get(key)
@@ -210,7 +213,9 @@ def aggregate_operator(
     new_gen: Callable[[], Codegen], node: ph.HashAggregate, below: Operator
 ) -> HashAggregate:
     """Build the operator of an aggregation over its built input."""
-    keys, calls, gen = node.keys, node.aggregates, new_gen()
+    keys = node.keys
+    calls = node.aggregates
+    gen = new_gen()
     values = None
     if keys:
         values = batch_value(new_gen(), keys[0]) if len(keys) == 1 else batch_project(new_gen(), keys)

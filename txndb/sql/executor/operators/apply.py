@@ -58,7 +58,8 @@ class HashedSubPlan:
     async def answer(self, x: ExecContext, batch: Rows, table: dict[Any, Any]) -> Rows:
         """Return the outer rows, each extended by its result."""
         keys = await x.call(self.outer, batch)
-        find, nothing = table.get, False if self.kind == "exists" else _EMPTY_SET
+        find = table.get
+        nothing = False if self.kind == "exists" else _EMPTY_SET
         return [(*row, find(key, nothing)) for row, key in zip(batch, keys, strict=True)]
 
 
@@ -143,7 +144,8 @@ class Apply(Operator):
             if out and (size >= BATCH_BYTES or len(out) >= PAUSE_ROWS):
                 yield out
                 await x.yield_to_loop(len(out))
-                out, size = [], 0
+                out = []
+                size = 0
         if out:
             yield out
 

@@ -87,7 +87,8 @@ class BucketMerge:
         return (max if self._options.reverse else min)(lasts, default=None)
 
     def _take_ready(self) -> list[bytes]:
-        horizon, reverse = self._horizon(), self._options.reverse
+        horizon = self._horizon()
+        reverse = self._options.reverse
         ready: list[KeyValue] = []
         for cursor in self._cursors:
             own = cursor.entries

@@ -44,7 +44,8 @@ class ArrowRows(Sequence[tuple[Any, ...]]):
     """An Arrow table with these columns, whose rows are made when they are read. Numerics are text in it."""
 
     def __init__(self, table: Any, columns: list[Col]) -> None:
-        self.table, self.columns = table, columns
+        self.table = table
+        self.columns = columns
 
     def __len__(self) -> int:
         return int(self.table.num_rows)
@@ -102,7 +103,9 @@ class ColumnarChoice(Operator):
 
     async def translate(self, x: ExecContext, *, counts: bool = True) -> list[TranslatedPart]:
         """Bring the copies up to the statement's snapshot, and make the queries. Raises `ColumnarError`."""
-        info, made, errors = session_of(x.env).info, [], []
+        info = session_of(x.env).info
+        made = []
+        errors = []
         if obstacle := info.columnar.obstacle():
             raise ColumnarError(obstacle)
         waits = info.planner_settings.columnar == "on"
@@ -126,10 +129,8 @@ class ColumnarChoice(Operator):
             try:
                 for part in await self.translate(x):
                     table = await part.read.run(part.sql, part.fragments)
-                    x.work.columnar_us[part.number], began_us = (
-                        (now_us := x.env.clock_us()) - began_us,
-                        now_us,
-                    )
+                    x.work.columnar_us[part.number] = (now_us := x.env.clock_us()) - began_us
+                    began_us = now_us
                     results[~part.number], nodes = (
                         ArrowRows(table, part.columns),
                         nodes | part.read.nodes,

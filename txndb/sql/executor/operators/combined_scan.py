@@ -50,7 +50,8 @@ async def _keys(
     found: set[bytes] = set()
     if isinstance(source, SpanScan):
         async for entries in source.batches(x):
-            keys, before = source.primary_keys(entries), len(found)
+            keys = source.primary_keys(entries)
+            before = len(found)
             found.update(keys if among is None else among.intersection(keys))
             await x.yield_to_loop(len(keys))
             if among is None and hold.add(KEY_BYTES * (len(found) - before) + sum(map(len, keys))):

@@ -31,10 +31,12 @@ class Partition:
         if peers is None:
             self.groups = [0] * len(rows)
         else:
-            before, number = peers[0], 0
+            before = peers[0]
+            number = 0
             for place, key in enumerate(peers):
                 if key != before:
-                    before, number = key, number + 1
+                    before = key
+                    number = number + 1
                     self.starts.append(place)
                 self.groups.append(number)
         self.ends = [*self.starts[1:], len(rows)]
@@ -100,7 +102,8 @@ def _ends(
     frame: Frame, kind: str, part: Partition, distance: Any, ranges: Ranges | None, *, last: bool
 ) -> Iterator[int]:
     """Return one end of each row's frame: the index of its first row, or the index after its last."""
-    count, groups = len(part.rows), part.groups
+    count = len(part.rows)
+    groups = part.groups
     if kind.startswith("unbounded"):
         return iter([count if last else 0] * count)
     if kind == "current":

@@ -33,7 +33,8 @@ class InvertedScan(Operator):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         (value,) = self.value((), x.params, x.env)
-        place, operator = self.search.place, self.search.operator
+        place = self.search.place
+        operator = self.search.operator
         if value is None:
             return
         if self.index.holds_ranges(place):

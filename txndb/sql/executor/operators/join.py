@@ -49,7 +49,8 @@ class HashJoin(Join):
                     return
             if not right and not pairing.keeps_unmatched_left:
                 return
-            table, marks = HashTable(), pairing.new_marks()
+            table = HashTable()
+            marks = pairing.new_marks()
             for at in range(0, len(right), PAUSE_ROWS):
                 piece = right[at : at + PAUSE_ROWS]
                 table.add(piece, await x.call(self.right_key, piece))
@@ -79,7 +80,9 @@ class HashJoin(Join):
     ) -> AsyncIterator[Rows]:
         """Join a right input that exceeds the budget: partition both inputs by key, join each pair of partitions, and
         merge the results back into the order of the left input."""
-        rights, lefts, pairing = Partitions(hold), Partitions(hold), self.pairing
+        rights = Partitions(hold)
+        lefts = Partitions(hold)
+        pairing = self.pairing
         count = 0
         more: Rows | None = right
         while more is not None:
@@ -113,7 +116,8 @@ class HashJoin(Join):
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
         """Yield the output of one partition, each row with its left row's number. Lone right rows come last."""
-        table, marks = HashTable(), self.pairing.new_marks()
+        table = HashTable()
+        marks = self.pairing.new_marks()
         blocks = []
         for ref in rights:
             blocks.append(block := await hold.read(ref))
@@ -128,7 +132,8 @@ class HashJoin(Join):
                     out += rows
                     if len(out) >= PAUSE_ROWS:
                         yield [numbers], out
-                        numbers, out = [], []
+                        numbers = []
+                        out = []
             yield [numbers], out
         if marks is not None:
             for block in blocks:
@@ -185,9 +190,11 @@ class BatchedJoin(HashJoin, kw_only=True):
         size = FIRST_ROWS if self.stops_early else 0
         async for batch in self.left.batches(x) if size else _gathered(self.left.batches(x)):
             while batch:
-                rows, batch = batch[: size or None], batch[size or len(batch) :]
+                rows = batch[: size or None]
+                batch = batch[size or len(batch) :]
                 size = min(size * GROWTH, PAUSE_ROWS)
-                keys, values = await x.call(self.value_keys, rows), await x.call(self.values, rows)
+                keys = await x.call(self.value_keys, rows)
+                values = await x.call(self.values, rows)
                 wanted = [
                     value for value in dict(zip(keys, values, strict=True)).values() if value is not None
                 ]
@@ -210,7 +217,8 @@ async def _gathered(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
         size += rows_bytes(batch)
         if len(rows) >= PAUSE_ROWS // 4 or size >= BATCH_BYTES:
             yield rows
-            rows, size = [], 0
+            rows = []
+            size = 0
     yield rows
 
 

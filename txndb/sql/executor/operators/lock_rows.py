@@ -37,7 +37,9 @@ class LockedTable:
     """A table whose rows are locked, and the slots of their keys in an input row."""
 
     def __init__(self, target: LockTarget, slots: Sequence[int]) -> None:
-        self.table, self.lock, self.nowait = target.table, target.lock, target.nowait
+        self.table = target.table
+        self.lock = target.lock
+        self.nowait = target.nowait
         self.slots = slots
 
     async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:

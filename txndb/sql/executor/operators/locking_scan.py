@@ -111,7 +111,8 @@ class _LockingView:
         self._locking = locking
         self._below = below
         self._txn = txn
-        self.can_push_down, self.snapshot_of = below.can_push_down, below.snapshot_of
+        self.can_push_down = below.can_push_down
+        self.snapshot_of = below.snapshot_of
 
     @contextmanager
     def _wait_policy(self) -> Iterator[None]:

@@ -40,7 +40,8 @@ class LookupJoin(Operator):
     locking: ScanLocking | None
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        inner, pairing = self.inner, self.pairing
+        inner = self.inner
+        pairing = self.pairing
         reading = x if self.locking is None else self.locking.context(x)
         wanted = inner.wanted(x)
         if pairing.filters_left and pairing.condition is None:
@@ -62,7 +63,8 @@ class LookupJoin(Operator):
                     found = await self._by_spans(reading, rows, wanted, limit)
                 alone = found.count(None)
                 if alone * GROWTH > len(rows):
-                    limit, size = limit * GROWTH, max(1, len(rows) // 2)
+                    limit = limit * GROWTH
+                    size = max(1, len(rows) // 2)
                 candidates: list[Any] = found
                 output = (
                     self._joined(x, reading, rows, found, wanted)
@@ -95,7 +97,9 @@ class LookupJoin(Operator):
             first = end + 1
 
     async def _by_keys(self, x: ExecContext, rows: Rows) -> Found:
-        key_of, p, env = self.inner.bounds.key, x.params, x.env
+        key_of = self.inner.bounds.key
+        p = x.params
+        env = x.env
         keys = [key_of(row, p, env) for row in rows]
         distinct = list(filter(None, dict.fromkeys(keys)))
         entries = self.inner.entries
@@ -163,7 +167,8 @@ class LookupJoin(Operator):
     async def _entries(
         self, x: ExecContext, spans: list[Span], limit: int, cut: set[int]
     ) -> AsyncIterator[tuple[list[int], Rows]]:
-        entries, counts = self.inner.entries, [0] * len(spans)
+        entries = self.inner.entries
+        counts = [0] * len(spans)
         async for numbers, pairs in self.inner.pairs(x, spans, limit):
             for number in numbers if limit else ():
                 counts[number] += 1

@@ -20,9 +20,11 @@ class MergeJoin(Join):
     right_key: Batch
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        pairing, right = self.pairing, _Cursor(x, self.right.batches(x), self.right_key)
+        pairing = self.pairing
+        right = _Cursor(x, self.right.batches(x), self.right_key)
         with x.holding() as hold:
-            group, group_key = RowStore(hold), None
+            group = RowStore(hold)
+            group_key = None
             async for batch in self.left.batches(x):
                 candidates: list[Sequence[Row]] = []
                 first = 0
@@ -34,7 +36,8 @@ class MergeJoin(Join):
                         first, candidates = at, []
                     if others is None and key != group_key:
                         hold.close()
-                        group, group_key = RowStore(hold), key
+                        group = RowStore(hold)
+                        group_key = key
                         await group.fill(right.rows_of(key), lambda _: None)
                     if others is None and group.refs:
                         async for rows in pairing.join_one(x, batch[at], group.batches(PAUSE_ROWS)):
@@ -52,7 +55,9 @@ class _Cursor:
     """The current batch of the right input, without the rows whose key is NULL."""
 
     def __init__(self, x: ExecContext, batches: AsyncIterator[Rows], key: Batch) -> None:
-        self._x, self._batches, self._key = x, batches, key
+        self._x = x
+        self._batches = batches
+        self._key = key
         self._rows: Rows = []
         self._keys: list[Any] = []
         self._found: tuple[Any, Rows] = None, []

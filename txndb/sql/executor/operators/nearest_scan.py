@@ -90,16 +90,15 @@ class VectorIndexScan(Operator):
 
     def _probes(self, x: ExecContext) -> int:
         """Return the number of lists to read."""
-        lists, is_hnsw = self.index.lists, self.index.index.method == "hnsw"
+        lists = self.index.lists
+        is_hnsw = self.index.index.method == "hnsw"
         asked = lists * x.env.hnsw_ef_search / EF_SEARCH_OF_ALL if is_hnsw else x.env.ivfflat_probes
         return ceil(max(asked, sqrt(lists)))
 
     async def _candidates(self, x: ExecContext, query: bytes, count: int) -> list[tuple[float, bytes]]:
         """Return the estimated distances and the primary keys of the nearest entries, in that order."""
-        spans, nearest = (
-            self.index.spans(query, self._probes(x)),
-            NearestRows(self._operator, query, count, True),
-        )
+        spans = self.index.spans(query, self._probes(x))
+        nearest = NearestRows(self._operator, query, count, True)
         is_pushed = x.view.can_push_down(spans[0][0], spans[-1][1], self.program.since)
         program = self.program(x.params, x.env, query, count) if is_pushed else b""
         async for _, pairs in scan_spans(x, spans, ScanOptions(program=program)):
@@ -126,14 +125,16 @@ class VectorIndexScan(Operator):
         found: Rows = []
         distances: list[float] = []
         own_estimate = code_distances(self._operator, [quantize(load(query))], query)[0]
-        at, error = 0, abs(float(own_estimate) - distance(self._operator, query, query))
+        at = 0
+        error = abs(float(own_estimate) - distance(self._operator, query, query))
         while piece := candidates[at : 2 * at + count + 8]:
             at += len(piece)
             async for estimates, rows in self.fetcher.tagged(x, [e for e, _ in piece], [k for _, k in piece]):
                 if rows:
                     measured = exact.measure([one for (one,) in self.vectors(rows, x.params, x.env)]).tolist()
                     error = max(error, *(abs(a - b) for a, b in zip(estimates, measured, strict=True)))
-                    found, distances = found + rows, sorted(distances + measured)
+                    found = found + rows
+                    distances = sorted(distances + measured)
             if len(found) >= count and distances[count - 1] < inf:
                 if at == len(candidates) < most or self._is_beyond(piece[-1][0], error, distances[count - 1]):
                     return found

@@ -197,10 +197,13 @@ class SpanScan(Operator):
         async for spans in self.bounds.spans(outer, x, self.reverse):
             at = 0
             while size and at < len(spans) and (self.entries.lock or not exact or len(spans) == 1):
-                (start, end), count, last = spans[at], 0, b""
+                (start, end) = spans[at]
+                count = 0
+                last = b""
                 await x.yield_to_loop(REQUEST_ROWS)
                 async for pairs in x.view.scan(start, end, **self.options(x, size)._asdict()):
-                    count, last = count + len(pairs), pairs[-1][0]
+                    count = count + len(pairs)
+                    last = pairs[-1][0]
                     if entries := self.entries.page(x, join_rows([value for _, value in pairs])):
                         yield entries
                 if count < size:
@@ -216,7 +219,8 @@ class SpanScan(Operator):
     async def _merged(self, x: ExecContext, outer: Row, size: int, exact: bool) -> AsyncIterator[Rows]:
         """Like `_scanned`, for the buckets of a hash-sharded index. The first batch has at most `size` entries, so that
         no more rows are fetched and locked than in a scan of one span."""
-        options, prefix_bytes = self.options(x, 0), len(self.bounds.index.prefix)
+        options = self.options(x, 0)
+        prefix_bytes = len(self.bounds.index.prefix)
         async for spans in self.bounds.spans(outer, x, self.reverse, SPANS_AT_ONCE):
             async for values in BucketMerge(spans, prefix_bytes, options).values(x, size):
                 for some in (values[:size], values[size:]):
@@ -252,7 +256,8 @@ class ShortScan(Operator):
     """Whether the span is expected to be short. Otherwise only a small limit makes it so."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        scan, wanted = self.scan, self.scan.wanted(x)
+        scan = self.scan
+        wanted = self.scan.wanted(x)
         is_cut = wanted is not None and wanted <= FIRST_ROWS and not scan.filters_here
         if is_cut or self.expects_few:
             spans = scan.bounds.listed((), x)

@@ -25,11 +25,13 @@ class SetOperation(Operator):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
-            left, right = RowStore(hold), RowStore(hold)
+            left = RowStore(hold)
+            right = RowStore(hold)
             await left.fill(self.left.batches(x), x.hold)
             await right.fill(self.right.batches(x), x.hold)
             if left.refs or right.refs:
-                lefts, rights = await self._divide(x, hold, left), await self._divide(x, hold, right)
+                lefts = await self._divide(x, hold, left)
+                rights = await self._divide(x, hold, right)
                 hold.clear()
                 parts = zip(lefts, rights, strict=True)
                 runs = [

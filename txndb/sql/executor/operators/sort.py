@@ -266,7 +266,8 @@ class SortBuffer:
             for values in (self.rows, *self.keys):
                 del values[-FREED_AT_ONCE:]
             await asyncio.sleep(0)
-        self.rows, self.keys = [], [[] for _ in self.keys]
+        self.rows = []
+        self.keys = [[] for _ in self.keys]
 
 
 class Sort(Operator):
@@ -371,7 +372,8 @@ class IncrementalSort(Sort):
         return Operator.after(self, x, skip)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        count, batches = self._count(x), self.input.batches(x)
+        count = self._count(x)
+        batches = self.input.batches(x)
         rest: list[Rows] = [[]]
         while rest and count != 0:
             async for rows in self._sort(x, self._whole_groups(x, batches, rest), count, 0):

@@ -56,7 +56,9 @@ class Window(Operator):
                     rows += batch[first:place]
                     if rows:
                         yield rows
-                    rows, first, resident = [], place, None
+                    rows = []
+                    first = place
+                    resident = None
                 last = key
             rows += batch[first:]
             _check(rows)
@@ -155,7 +157,8 @@ def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans
     value = None
     for span in spans:
         if span != before:
-            value, before = spec.final(state.over(span)), span
+            value = spec.final(state.over(span))
+            before = span
         yield list(value) if type(value) is list else value
 
 
@@ -163,7 +166,8 @@ class _RunningState:
     """An aggregate state that is carried on while the frame only grows, and is otherwise recomputed."""
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
-        self.spec, self.inputs = spec, inputs
+        self.spec = spec
+        self.inputs = inputs
         self.first = self.last = 0
         self.state = spec.init()
 
@@ -178,7 +182,8 @@ class _RunningState:
         return self.state
 
     def _take(self, first: int, last: int) -> None:
-        state, step = self.state, self.spec.step
+        state = self.state
+        step = self.spec.step
         for values in islice(self.inputs, first, last):
             if values is not None:
                 state = step(state, *values)
@@ -190,7 +195,8 @@ class _Queue:
     [middle, last)."""
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
-        self.spec, self.inputs = spec, inputs
+        self.spec = spec
+        self.inputs = inputs
         self.plain = _RunningState(spec, inputs)
         self.base = self.middle = 0
         self.front: list[Any] = []
@@ -211,8 +217,10 @@ class _Queue:
 
     def _divide(self, first: int, last: int) -> None:
         """Move all rows of the frame to the front stack."""
-        spec, state = self.spec, None
-        self.front, self.middle = [], last
+        spec = self.spec
+        state = None
+        self.front = []
+        self.middle = last
         for place in range(last - 1, first - 1, -1):
             values = self.inputs[place]
             own = spec.init() if values is None else spec.step(spec.init(), *values)

@@ -88,7 +88,9 @@ class JoinGraph:
     """The relations and conditions of one block."""
 
     def __init__(self, context: PlanContext, choose: Chooser, join: lo.Join) -> None:
-        self._context, self._estimator, self._choose = context, context.estimator, choose
+        self._context = context
+        self._estimator = context.estimator
+        self._choose = choose
         self.relations: dict[int, Relation] = {}
         self._owners: dict[int, int] = {}
         self._written: list[tuple[Expr, int]] = []
@@ -122,22 +124,27 @@ class JoinGraph:
         return mask
 
     def _add_relation(self, node: lo.Logical) -> Relation:
-        plan, bit = self._choose(node, ALL_ROWS), 1 << len(self.relations)
+        plan = self._choose(node, ALL_ROWS)
+        bit = 1 << len(self.relations)
         read = node.needed if isinstance(node, lo.Scan) and node.needed is not None else ids_of(node)
         self.relations[bit] = Relation(node, plan, bit, self._estimator.width(read), factor=plan.rows)
         self._owners |= dict.fromkeys(ids_of(node), bit)
         return self.relations[bit]
 
     def _add_join(self, join: lo.Join) -> int:
-        kind, left, right = join.kind, join.left, join.right
+        kind = join.kind
+        left = join.left
+        right = join.right
         if kind == "RIGHT":
             kind, left, right = "LEFT", right, left
-        mask, conditions = self._add(left), conjuncts(*join.conditions)
+        mask = self._add(left)
+        conditions = conjuncts(*join.conditions)
         if kind == "INNER":
             mask |= self._add(right)
             self._written += [(condition, mask) for condition in conditions]
             return mask
-        relation, ids = self._add_relation(right), ids_of(right)
+        relation = self._add_relation(right)
+        ids = ids_of(right)
         relation.kind = kind
         for condition in conditions:
             relation.required |= self._mask(condition, mask) & mask
@@ -157,7 +164,8 @@ class JoinGraph:
         return scope if not mask or is_volatile(condition) else mask
 
     def _predicate(self, condition: Expr, scope: int) -> Predicate:
-        mask, sides = self._mask(condition, scope), equal_sides(condition)
+        mask = self._mask(condition, scope)
+        sides = equal_sides(condition)
         if mask.bit_count() == 1 and not mask & self.special:
             mask = scope
         if sides and all(map(columns_of, sides)):
@@ -291,7 +299,8 @@ class JoinGraph:
         if self.is_dependent(right):
             relation = self.relations[right]
             return Step(relation.kind, relation.pairs, relation.others, due, self.rows(both))
-        pairs, others = [], []
+        pairs = []
+        others = []
         for members in self.classes:
             a = next((one for one in members if one.bit & left), None)
             if a is not None and (b := next((one for one in members if one.bit & right), None)) is not None:

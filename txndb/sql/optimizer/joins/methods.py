@@ -59,7 +59,9 @@ class JoinMethods:
     """Makes the paths that join two sets of relations of one graph."""
 
     def __init__(self, context: PlanContext, choose: Chooser, graph: JoinGraph) -> None:
-        self._context, self._choose, self._graph = context, choose, graph
+        self._context = context
+        self._choose = choose
+        self._graph = graph
         self._paths: dict[int, AccessPaths] = {}
         self._inners: dict[tuple[object, ...], Any] = {}
 
@@ -86,13 +88,15 @@ class JoinMethods:
         elif step.pairs:
             yield self._hash(swapped, _REVERSED[step.kind], right, left)
         if step.kind == "SEMI" and step.pairs and not step.others and left.mask in self._graph.relations:
-            relation, keys = self._graph.relations[left.mask], self._distinct(right, swapped.pairs)
+            relation = self._graph.relations[left.mask]
+            keys = self._distinct(right, swapped.pairs)
             joins = (self._lookup(swapped, keys, relation), self._batched(swapped, keys, relation, ALL_ROWS))
             yield from filter(None, joins)
 
     def _distinct(self, path: Path, pairs: list[Pair]) -> Path:
         keys = tuple(key for key, _ in pairs)
-        rows, cost = self._context.estimator.groups(keys, path.rows), path.cost + path.rows * costs.HASH_BUILD
+        rows = self._context.estimator.groups(keys, path.rows)
+        cost = path.cost + path.rows * costs.HASH_BUILD
         return Path(path.mask, rows, path.startup, cost, 0, _distinct_rows, (path, keys))
 
     def _path(self, step: Step, left: Path, mask: int, startup: float, run: float, *make: Any) -> Path:
@@ -117,7 +121,8 @@ class JoinMethods:
             step, probe, build.mask, startup, run, _keyed_join, ph.HashJoin, kind, probe, build, step
         )
         if kind.startswith("RIGHT"):
-            path.startup, path.ordered = path.cost, 0
+            path.startup = path.cost
+            path.ordered = 0
         return path
 
     def _loop(self, step: Step, left: Path, right: Path) -> Path:
@@ -127,13 +132,15 @@ class JoinMethods:
 
     def _merge(self, step: Step, left: Path, right: Path) -> Path | None:
         """Return a merge join on one of the equalities. It sorts its inputs only if hash joins are switched off."""
-        relations, may_sort = self._graph.relations, self._context.penalty("hashjoin")
+        relations = self._graph.relations
+        may_sort = self._context.penalty("hashjoin")
         if not (may_sort or (left.mask in relations and right.mask in relations)):
             return None
         pair = next((pair for pair in step.pairs if all(map(_is_plain, pair))), None)
         if pair is None:
             return None
-        first, second = self._sorted(left, pair[0]), self._sorted(right, pair[1])
+        first = self._sorted(left, pair[0])
+        second = self._sorted(right, pair[1])
         others = [*equalities([other for other in step.pairs if other is not pair]), *step.others]
         step = Step(step.kind, [pair], others, step.after, step.rows)
         startup = second.cost + self._context.penalty("mergejoin")
@@ -145,7 +152,8 @@ class JoinMethods:
         )
 
     def _sorted(self, path: Path, key: Expr) -> Path:
-        column, relation = as_column(key), self._graph.relations.get(path.mask)
+        column = as_column(key)
+        relation = self._graph.relations.get(path.mask)
         _, cost = sort_costs(self._context, path.rows, path.startup, path.cost, (), 1.0)
         if column is not None and relation is not None:
             plan = self._choose(relation.node, Wanted(((column.id, False),)))
@@ -177,9 +185,11 @@ class JoinMethods:
     ) -> tuple[ph.IndexScan, Sequence[Expr]] | None:
         """Return the index scan for one outer row if the relation is a table. A lookup join checks the scan's filters
         before its own conditions, so it may reach through a security barrier."""
-        node, guarded = relation.node, tuple[Expr, ...]()
+        node = relation.node
+        guarded = tuple[Expr, ...]()
         if isinstance(node, lo.Filter) and all(columns_of(c) and not is_volatile(c) for c in node.conditions):
-            guarded, node = node.conditions, node.input
+            guarded = node.conditions
+            node = node.input
         while isinstance(node, lo.Barrier):
             node = node.input
         if not isinstance(node, lo.Scan) or node.members is not None:
@@ -191,7 +201,8 @@ class JoinMethods:
 
     def _batched(self, step: Step, left: Path, relation: Relation, wanted: Wanted) -> Path | None:
         """Return a join that plans the relation again, for only the keys of a batch of left rows."""
-        node, rows = relation.node, max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
+        node = relation.node
+        rows = max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
         if relation.bit in self._paths or isinstance(node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows):
             return None
         if self._context.is_draft or rows * costs.KEY > relation.plan.cost + self._context.penalty(

@@ -37,7 +37,8 @@ class JoinSearch:
     """Plans one block of joins."""
 
     def __init__(self, context: PlanContext, choose: Chooser, join: Join) -> None:
-        self._context, self._choose = context, choose
+        self._context = context
+        self._choose = choose
         self._graph = graph = JoinGraph(context, choose, join)
         self._methods = JoinMethods(context, choose, graph)
         self._neighbors = self._connect()
@@ -49,9 +50,12 @@ class JoinSearch:
             self._try(left, right)
 
     def _try(self, left: int, right: int) -> None:
-        step, both = self._graph.step(left, right), left | right
+        step = self._graph.step(left, right)
+        both = left | right
         self._steps.append((left, right, step))
-        first, second, best = self._cheapest[left], self._cheapest[right], self._cheapest.get(both)
+        first = self._cheapest[left]
+        second = self._cheapest[right]
+        best = self._cheapest.get(both)
         paths = list(self._methods.keeping_order(step, first, second, Wanted()))
         if not self._graph.is_rigid:
             paths += self._methods.others(step, first, second)
@@ -97,7 +101,8 @@ class JoinSearch:
         return leaf(relation.bit, plan) if plan.ordering or not wanted.order else None
 
     def _value(self, path: Path, wanted: Wanted) -> float:
-        startup, cost = path.startup, path.cost
+        startup = path.startup
+        cost = path.cost
         if path.ordered < len(wanted.order):
             presorted = wanted.order[: path.ordered]
             startup, cost = sort_costs(self._context, path.rows, startup, cost, presorted, wanted.fraction)
@@ -130,7 +135,8 @@ class JoinSearch:
         pairs: list[tuple[int, int]] = []
         for mask in range(3, graph.all + 1):
             yield_point()
-            lowest, before = mask & -mask, len(pairs)
+            lowest = mask & -mask
+            before = len(pairs)
             right = rest = mask ^ lowest
             while right:
                 left = mask ^ right
@@ -163,4 +169,5 @@ class JoinSearch:
             valid = valid or [bit for bit in bits(graph.all ^ joined) if graph.may_join(joined, bit)]
             best = min((graph.rows(joined | bit), bit) for bit in valid)[1]
             yield joined, best
-            joined, around = joined | best, around | self._neighbors[best]
+            joined = joined | best
+            around = around | self._neighbors[best]

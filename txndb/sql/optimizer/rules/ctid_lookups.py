@@ -89,7 +89,9 @@ def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
 def _key_column(ctid: Call, at: int, tids: Expr) -> Call:
     """Return one column of the key that a tid stands for, or of each key for an array."""
     assert isinstance(ctid.fn, Ctid)
-    table_id, type_, width = ctid.fn.space.table_id, ctid.args[at].type.base, len(ctid.args)
+    table_id = ctid.fn.space.table_id
+    type_ = ctid.args[at].type.base
+    width = len(ctid.args)
 
     def of_one(env: EvalContext, tid: int, *_: int) -> Any:
         key = env.ctids.key_of(env.txn_time_us, table_id, tid)

@@ -45,7 +45,9 @@ def push_filters(plan: Logical) -> Logical:
 
 
 def _barrier(node: Barrier, conditions: list[Expr]) -> Logical:
-    first, down, stay = [], [], []
+    first = []
+    down = []
+    stay = []
     for condition in conditions:
         if not columns_of(condition) and not is_volatile(condition):
             first.append(condition)
@@ -208,5 +210,6 @@ def push_at_join(node: Join, above: list[Expr]) -> Logical:
             to_right.append(condition)
         else:
             own.append(condition)
-    left, right = push(node.left, to_left), push(node.right, to_right)
+    left = push(node.left, to_left)
+    right = push(node.right, to_right)
     return filtered(msgspec.structs.replace(node, left=left, right=right, conditions=tuple(own)), stay)

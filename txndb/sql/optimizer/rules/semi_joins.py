@@ -51,7 +51,8 @@ def semi_joins(plan: lo.Logical) -> lo.Logical:
 
 
 def _as_join(node: lo.Apply, condition: Expr) -> lo.Join | None:
-    made, negated = node.columns[-1], isinstance(condition, Not)
+    made = node.columns[-1]
+    negated = isinstance(condition, Not)
     test = condition.arg if isinstance(condition, Not) else condition
     found = None
     match test:
@@ -81,16 +82,20 @@ def _exists(node: lo.Apply) -> tuple[lo.Logical, list[Expr]] | None:
 
 
 def _in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]] | None:
-    rows, field = node.subplan, node.subplan.columns[0]
+    rows = node.subplan
+    field = node.subplan.columns[0]
     if is_volatile(value) or not columns_of(value).keys() <= ids_of(node.input):
         return None
     values: Sequence[Expr] = (value,)
     fields: Sequence[Expr] = (field,)
     if isinstance(rows, lo.Project) and isinstance(first := rows.exprs[0], Call | MakeArray):
         if isinstance(first, MakeArray) and isinstance(value, MakeArray) and rows.columns[0].name == "row":
-            rows, values, fields = rows.input, value.items, first.items
+            rows = rows.input
+            values = value.items
+            fields = first.items
         elif without_equality_key(first) is not first:  # a join computes its own keys
-            rows, fields = rows.input, (first,)
+            rows = rows.input
+            fields = (first,)
     pairs = [(without_equality_key(a), without_equality_key(b)) for a, b in zip(values, fields, strict=True)]
     if not all(
         columns_of(a) and is_hashable_pair(a.type, b.type) and a.type.kind != "record" for a, b in pairs

@@ -66,7 +66,8 @@ def query_with_tail(
         if clause == "ORDER":
             order_by = tail.value
         elif clause == "LIMIT":
-            limit, with_ties = tail.value, tail.with_ties
+            limit = tail.value
+            with_ties = tail.with_ties
         elif clause == "OFFSET":
             offset = tail.value
         else:
@@ -124,7 +125,8 @@ def cycle_clause(
     unmarked: ast.Expr | None,
     path: str,
 ) -> ast.Cycle:
-    marked, unmarked = marked or ast.Literal("boolean", True), unmarked or ast.Literal("boolean", False)
+    marked = marked or ast.Literal("boolean", True)
+    unmarked = unmarked or ast.Literal("boolean", False)
     return ast.Cycle(tuple(by), mark, marked, unmarked, path, pos=pos)
 
 

@@ -287,7 +287,8 @@ def foreign_key(
     chosen = dict(actions or ())
     if len(chosen) < len(actions or ()):
         raise sql_error(SqlState.SYNTAX_ERROR, "ON DELETE or ON UPDATE is there twice", position=pos)
-    deleted, updated = chosen.get("DELETE"), chosen.get("UPDATE")
+    deleted = chosen.get("DELETE")
+    updated = chosen.get("UPDATE")
     if updated is not None and updated.columns:
         message = f"a column list with {updated.name} is only supported for ON DELETE actions"
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=updated.pos)

@@ -57,7 +57,8 @@ def _variable(r: TokenStream, name: str) -> pl.Variable:
 
 
 def _typed_variable(r: TokenStream, name: str) -> pl.Variable:
-    first, position = r.at, r.token().start + 1
+    first = r.at
+    position = r.token().start + 1
     parts = r.dotted_name()
     if r.take("%"):
         if r.take("rowtype"):

@@ -104,7 +104,8 @@ class TokenStream:
 
     def skip_to(self, *ends: str) -> int:
         """Advance to the first of `ends` outside parentheses, and return the index of the first token skipped."""
-        first, depth = self.at, 0
+        first = self.at
+        depth = 0
         while depth or self.word() not in ends:
             depth += _DEPTHS.get(self.word(), 0)
             if depth < 0 or self.word() in (";", ""):
@@ -147,7 +148,8 @@ class TokenStream:
     @contextmanager
     def scope(self) -> Iterator[None]:
         """Open a scope. Variables declared in it cannot be named after it ends."""
-        outer, self.slots = self.slots, dict(self.slots)
+        outer = self.slots
+        self.slots = dict(self.slots)
         yield
         self.slots = outer
 
@@ -157,7 +159,8 @@ class TokenStream:
 
     def variable(self, *, assigned: bool = True) -> tuple[int, tuple[str, ...]]:
         """Consume a dotted name and resolve it with `find`."""
-        first, parts = self.at, self.dotted_name()
+        first = self.at
+        parts = self.dotted_name()
         found = self.find(parts)
         if found is None:
             raise self.error(f'"{".".join(parts)}" is not a known variable', ahead=first - self.at)

@@ -32,7 +32,8 @@ def read_assignment(r: TokenStream) -> pl.Step:
     if len(fields) < 2 and r.take(":=", "="):
         return pl.Assign(pl.Place(slot, *fields), r.expression(";"), title="assignment")
     r.at -= 2 * len(fields)
-    whole, rest = r.text_from(first), r.skip_to(":=", "=")
+    whole = r.text_from(first)
+    rest = r.skip_to(":=", "=")
     target = r.parse_sql(first, "SELECT ", f"({whole}){r.text_from(rest)}")
     r.at += 1
     value = r.expression(";")
@@ -55,7 +56,8 @@ def read_sql(r: TokenStream) -> pl.Step:
         return pl.Run(r.parse_sql(first, "", r.text_from(first)), title="SQL statement")
     before = r.text_from(first)
     r.expect("into")
-    strict, into = bool(r.take("strict")), r.read_list(r.place)
+    strict = bool(r.take("strict"))
+    into = r.read_list(r.place)
     before = before.ljust(len(r.text_from(first)))
     r.skip_to(";")
     return pl.Run(
@@ -77,7 +79,8 @@ def _execute(r: TokenStream) -> pl.Step:
     strict = False
     for _ in range(2):
         if not into and r.take("into"):
-            strict, into = bool(r.take("strict")), r.read_list(r.place)
+            strict = bool(r.take("strict"))
+            into = r.read_list(r.place)
         elif not using and r.take("using"):
             using = r.read_list(lambda: r.expression(",", "into", ";"))
     return pl.Run(pl.Dynamic(text, using), into, strict, discards=True)

@@ -57,13 +57,16 @@ class _Statements:
         """The labels of the enclosing blocks and loops, and whether each is a loop."""
 
     def _steps(self) -> pl.Steps:
-        r, steps = self.r, []
+        r = self.r
+        steps = []
         while r.word() not in _ENDS:
             if not r.take("null"):
                 label = self.label()
-                line, title = r.line(), r.word().upper()
+                line = r.line()
+                title = r.word().upper()
                 step = self._step(label)
-                step.line, step.title = line, step.title or title
+                step.line = line
+                step.title = step.title or title
                 steps.append(step)
             r.expect(";")
         return tuple(steps)
@@ -189,7 +192,8 @@ class _Statements:
         start = r.skip_to("in")
         cursor = r.slots.get((r.token(1).value,))
         r.skip_to("..", "loop")
-        counts, r.at = r.word() == "..", start
+        counts = r.word() == ".."
+        r.at = start
         if not counts and (cursor is None or r.variables[cursor].query is None):
             places = r.read_list(r.place)
             r.expect("in")
@@ -201,7 +205,8 @@ class _Statements:
 
     def _counting(self) -> pl.Counting:
         r = self.r
-        reverse, first = bool(r.take("reverse")), r.expression("..")
+        reverse = bool(r.take("reverse"))
+        first = r.expression("..")
         r.expect("..")
         return pl.Counting(
             first, r.expression("by", "loop"), r.expression("loop") if r.take("by") else None, reverse
@@ -222,7 +227,8 @@ class _Statements:
         return pl.Jump(word == "EXIT", label, r.expression(";") if r.take("when") else None)
 
     def _return(self) -> pl.Step:
-        r, returns = self.r, self._returns
+        r = self.r
+        returns = self._returns
         more = "" if (r.word(),) in r.slots and not returns.is_set else r.take("next", "query").upper()
         if more and not returns.is_set:
             raise r.error(f"cannot use RETURN {more} in a non-SETOF function", SqlState.DATATYPE_MISMATCH, -2)

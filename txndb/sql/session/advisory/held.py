@@ -127,7 +127,8 @@ class AdvisoryLocks:
         if self._me is None:
             self.advisory_lease = await table.join()
             self._me = SessionId(table.host.node, self.advisory_lease.number, self._info.backend_pid)
-        me, number = self._me, table.new_number()
+        me = self._me
+        number = table.new_number()
         holder = Holder(me, call.shared, number, table.host.incarnation)
         waits = call.act == "take"
         try:
@@ -150,10 +151,12 @@ class AdvisoryLocks:
             raise
 
     async def _wait(self, call: LockRequest, holder: Holder, lock_wait_us: int) -> None:
-        table, notifications = self._table, self._notifications
+        table = self._table
+        notifications = self._notifications
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
-        waiter, waited = AdvisoryWaiter(), False
+        waiter = AdvisoryWaiter()
+        waited = False
         self.wanted = call.name, call.shared
         notifications.begin(NO_DATABASE, call.name.hex(), waiter)
         try:
@@ -210,7 +213,8 @@ class AdvisoryLocks:
         """Make the open transaction commit within the lease, although it is releasing a lock."""
         block = self._info.running
         if block is not None and block.txn is not None and block.lease is not None:
-            block.locks, self._bounds_transaction = self, True
+            block.locks = self
+            self._bounds_transaction = True
 
     def _release_locks(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
         owed = self._table.release_locks([(one[0], self._numbers.pop(one)) for one in held])

@@ -234,7 +234,8 @@ class AdvisoryLockTable:
     ) -> list[SessionId]:
         """Acquire a lock, or return the sessions that block it. With `waits`, record that this session is waiting;
         `waited` means that this is already recorded."""
-        key, me = LOCKS + name, holder.session
+        key = LOCKS + name
+        me = holder.session
 
         async def take(txn: Txn) -> list[SessionId]:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)

@@ -179,7 +179,8 @@ class ReadBatch(Batch):
             at = 0
             for member in waiting:
                 assert member.wanted is not None
-                first, at = at, at + len(member.wanted)
+                first = at
+                at = at + len(member.wanted)
                 member.resume(values[first:at])
             waiting = [member for member in waiting if member.wanted is not None]
 
@@ -217,7 +218,8 @@ class WriteBatch(Batch):
 
     def _advance(self, member: Member) -> bool:
         """Run a member as far as the known values allow, and return whether it needs more."""
-        values, locks = self._values, self._locks
+        values = self._values
+        locks = self._locks
         unlocked = self._unlocked.pop(member, None) if self._unlocked else None
         if member.reads and self._has_stale_reads(member):
             member.start()
@@ -273,7 +275,8 @@ class WriteBatch(Batch):
 
     async def _read_round(self, waiting: list[Member]) -> list[Member]:
         """Read the keys that the members want, and return the members that did not have to leave."""
-        locks, values = self._locks, self._values
+        locks = self._locks
+        values = self._values
         wanted: dict[Lock, dict[bytes, None]] = {}
         for member in waiting:
             assert member.wanted is not None

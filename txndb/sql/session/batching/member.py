@@ -100,7 +100,8 @@ class Member:
 
     def start(self) -> None:
         """Run the statement from its beginning until it needs keys."""
-        context, found = self.context, self.executable
+        context = self.context
+        found = self.executable
         if self._coroutine is not None:
             self.undo()
         self.result: tuple[int, Rows] | None = None
@@ -158,7 +159,8 @@ class Member:
             self.mode = Lock.EXCLUSIVE
             self.wanted = keys if lock is Lock.EXCLUSIVE else [k for key in keys for k in (key, tie_of(key))]
         else:
-            self.wanted, self.mode = keys, Lock.SHARED
+            self.wanted = keys
+            self.mode = Lock.SHARED
         values = yield self
         if lock is Lock.UPDATE:
             values = values[::2]
@@ -208,6 +210,7 @@ class _UnlockedView:
     @coroutine
     def get(self, keys: Sequence[bytes]) -> Generator[Member, Values, Values]:
         member = self._member
-        member.wanted, member.mode = keys, Lock.NONE
+        member.wanted = keys
+        member.mode = Lock.NONE
         values = yield member
         return list(map(member.writes.get, keys, values))

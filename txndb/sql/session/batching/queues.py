@@ -30,7 +30,9 @@ PATIENCE_S: Final = 0.5
 def enqueue(services: SqlServices, member: Member) -> None:
     """Put a member that has started into the queue of its first key."""
     key = member.wanted[0] if member.wanted else next(iter(member.writes), b"")
-    queues, tenant, writes = services.batch_queues, member.context.job.tenant, not member.executable.read_only
+    queues = services.batch_queues
+    tenant = member.context.job.tenant
+    writes = not member.executable.read_only
     if not writes:
         name: Hashable = tenant, services.kv.range_id_of(key)
     else:
@@ -80,7 +82,8 @@ class BatchQueue:
     def _start_next(self) -> None:
         if self._gathering is not None:
             self._gathering.cancel()
-        self._gathering, self._expected = None, 0
+        self._gathering = None
+        self._expected = 0
         self._is_busy = bool(self._waiting)
         if self._is_busy:
             self.services.host.spawn(self._run_batch(), "batch")
@@ -90,12 +93,14 @@ class BatchQueue:
     async def _run_batch(self) -> None:
         scheduler = self.services.scheduler
         size = SHARED_MEMBERS_MAX if scheduler.is_shared and not self.busy_key else MEMBERS_MAX
-        members, self._waiting = self._waiting[:size], self._waiting[size:]
+        members = self._waiting[:size]
+        self._waiting = self._waiting[size:]
         if not members:
             self._start_next()
             return
         batch = WriteBatch(self, members) if self._writes else ReadBatch(self, members)
-        holds_queue, checks = True, 0
+        holds_queue = True
+        checks = 0
         timer: asyncio.TimerHandle
 
         def check() -> None:
@@ -119,7 +124,8 @@ class BatchQueue:
             return
         expected = min(answered + len(self._waiting), size)
         if self._writes and expected > max(1, len(self._waiting)):
-            self._is_busy, self._expected = False, expected
+            self._is_busy = False
+            self._expected = expected
             self._gathering = self._loop.call_later(GATHER_S, self._start_next)
         else:
             self._start_next()

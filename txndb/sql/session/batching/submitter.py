@@ -39,7 +39,9 @@ class Submitter:
 
     def accepts(self, source: Source) -> bool:
         """Return whether a statement may run in a batch, and if so keep it for `submit`."""
-        context, transactions, services = self._context, self._transactions, self._services
+        context = self._context
+        transactions = self._transactions
+        services = self._services
         if (
             transactions.current is not None
             or not context.may_batch
@@ -67,7 +69,8 @@ class Submitter:
 
     def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
         """Start the accepted statement, or return False if it has to run alone after all."""
-        scheduler, job = self._services.scheduler, self._context.job
+        scheduler = self._services.scheduler
+        job = self._context.job
         may_run = scheduler.may_run(job.tenant)
         if not may_run and scheduler.is_full(job.tenant):
             return False  # the guard refuses it
@@ -109,7 +112,8 @@ class Submitter:
 
     def _leave(self, member: Member) -> None:
         member.undo()
-        self._member, self.left = None, member
+        self._member = None
+        self.left = member
         self._guard.end_batched()
 
     def _on_end(self, member: Member, stands: bool) -> None:
@@ -123,7 +127,9 @@ class Submitter:
             return
         if member.wanted is not None:
             member.undo()
-        context, source, found = self._context, member.source, member.executable
+        context = self._context
+        source = member.source
+        found = member.executable
         self._member = None
         self._guard.end_batched()
         context.sequences.stop_recording()
@@ -144,7 +150,8 @@ class Submitter:
 
     async def run_alone(self, work: Coroutine[Any, Any, T]) -> T:
         """Run the statement that has left its batch. It keeps its start time, its age and its sequence values."""
-        member, self.left = self.left, None
+        member = self.left
+        self.left = None
         assert member is not None
         self._transactions.inherited_age = member.age
         try:

@@ -30,9 +30,11 @@ def as_of_timestamp(
         return services.admin.control.follower_timestamp()
     if (oldest := _oldest_allowed(services, env, node, params)) is not None:
         return _not_below(oldest, services.admin.control.follower_timestamp(), services)
-    value, negative = _constant(node, params), False
+    value = _constant(node, params)
+    negative = False
     if isinstance(node, ast.Unary) and node.op == "-":
-        value, negative = _constant(node.arg, params), True
+        value = _constant(node.arg, params)
+        negative = True
     now_us = services.wall_us()
     if isinstance(value, Decimal | int) and not isinstance(value, bool):
         at_us = trusted_now_us(services) - int(value) if negative else int(value)

@@ -93,8 +93,13 @@ class Source(msgspec.Struct, eq=False):
         whole = make_source(services, self.sql, lift=False)
         if len(self.sql) <= NORMALIZED_CHARS:
             services.normalized.put(self.sql, Normalized(self.sql, 0, ()))
-        self.text, self.node, self.normalized, self.literals = whole.text, None, None, ()
-        self.absent_params, self.kinds, self.param_types = PARAMETERS_MAX, ("absent",), ()
+        self.text = whole.text
+        self.node = None
+        self.normalized = None
+        self.literals = ()
+        self.absent_params = PARAMETERS_MAX
+        self.kinds = ("absent",)
+        self.param_types = ()
 
     def original_position(self, position: int) -> int:
         """Map a position in `text` to the position in the client's original text."""
@@ -127,8 +132,11 @@ def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
             services.normalized.put(sql, found)
     made = Source(found.text)
     if found.literals:
-        made.normalized, made.literals, made.sql = found, found.literals, sql
-        made.absent_params, made.kinds = found.first - 1, found.kinds
+        made.normalized = found
+        made.literals = found.literals
+        made.sql = sql
+        made.absent_params = found.first - 1
+        made.kinds = found.kinds
         made.param_types = (None,) * made.absent_params + tuple([_LIFTED[kind] for kind in made.kinds])
     elif "$" in sql:
         made.absent_params = PARAMETERS_MAX

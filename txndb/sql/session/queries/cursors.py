@@ -174,11 +174,13 @@ class Cursor(msgspec.Struct, eq=False):
     async def keep(self) -> None:
         """Materialize a WITH HOLD cursor before its transaction commits."""
         await self._read(None)
-        self.persisted, self.depth = True, 0
+        self.persisted = True
+        self.depth = 0
 
     async def close(self) -> None:
         """End the query."""
-        stream, self.stream = self.stream, None
+        stream = self.stream
+        self.stream = None
         if isinstance(stream, AsyncGenerator):
             await stream.aclose()
         if self.persisted and stream is not None:

@@ -26,7 +26,8 @@ class OpenQueries:
     def portal(self, name: str) -> Portal | None:
         """Return a portal. The unnamed one is made late for a client that executes a finished statement again."""
         if not name and name not in self.portals and self.finished is not None:
-            (prepared, result), self.finished = self.finished, None
+            (prepared, result) = self.finished
+            self.finished = None
             made = self.portals[name] = Portal(name, prepared, (), done=True)
             if result is not None and result.columns is not None:
                 made.hold(result)

@@ -66,12 +66,17 @@ class Portal(msgspec.Struct, eq=False):
 
     def hold(self, result: Result) -> None:
         """Store the rows of a statement that has run to completion."""
-        self.tag, self.columns, self.buffer = result.tag, result.columns, result.rows
+        self.tag = result.tag
+        self.columns = result.columns
+        self.buffer = result.rows
         self.done = self.readable = True
 
     def _fail(self) -> None:
         """Mark the query as ended early."""
-        self.stream, self.done, self.readable, self.buffer = None, True, False, []
+        self.stream = None
+        self.done = True
+        self.readable = False
+        self.buffer = []
 
     async def read(self, max_rows: int) -> None:
         """Read until there are more rows than asked for, or no more at all (0: all)."""
@@ -90,7 +95,8 @@ class Portal(msgspec.Struct, eq=False):
     def answer(self, max_rows: int) -> Result:
         """Return the next buffered rows."""
         count = max_rows or len(self.buffer)
-        rows, self.buffer = self.buffer[:count], self.buffer[count:]
+        rows = self.buffer[:count]
+        self.buffer = self.buffer[count:]
         self.given += len(rows)
         self.last = rows[-1:] if len(rows) == max_rows else []
         verb, _, number = self.tag.rpartition(" ")
@@ -100,8 +106,10 @@ class Portal(msgspec.Struct, eq=False):
     def as_cursor(self, block: Block) -> Cursor:
         """Return a cursor that continues from the portal's position."""
         made = Cursor(block, None if self.done else self.stream, self.columns or (), scroll=False)
-        made.depth, made.broken = self.depth, not self.readable
-        made.text, made.made_us = self.prepared.source.text, self.prepared.made_us
+        made.depth = self.depth
+        made.broken = not self.readable
+        made.text = self.prepared.source.text
+        made.made_us = self.prepared.made_us
         made.rows = self.last + self.buffer
         made.first = self.given + 1 - len(self.last)
         made.place = made.first if self.given else 0
@@ -122,12 +130,14 @@ class Portal(msgspec.Struct, eq=False):
                         f"a portal would hold more than {CURSOR_ROWS_MAX} rows at once in memory"
                     )
         except SqlError as error:
-            self.stream, self.buffer = _failing(error), rows
+            self.stream = _failing(error)
+            self.buffer = rows
             return
         except BaseException:
             self._fail()
             raise
-        self.buffer, self.done = rows, True
+        self.buffer = rows
+        self.done = True
 
     async def close(self) -> None:
         """End the query."""

@@ -187,10 +187,12 @@ def format_timestamptz(stamp_us: int, zone: Zone) -> str:
     if stamp_us in _INFINITIES:
         return format_timestamp(stamp_us)
     if zone.fixed == 0:
-        local, offset = format_timestamp(stamp_us), "+00"
+        local = format_timestamp(stamp_us)
+        offset = "+00"
     else:
         seconds = zone.offset_at(stamp_us)
-        local, offset = format_timestamp(stamp_us + seconds * SECOND_US), format_offset(seconds)
+        local = format_timestamp(stamp_us + seconds * SECOND_US)
+        offset = format_offset(seconds)
     return f"{local[:-3]}{offset} BC" if local.endswith("BC") else local + offset
 
 

@@ -54,7 +54,9 @@ class TemplateFields:
 
     def __init__(self, text: str, template: str, *, exact: bool = False) -> None:
         self.fields: dict[str, int] = {}
-        self._text, self._at, self._exact = text, 0, exact
+        self._text = text
+        self._at = 0
+        self._exact = exact
         self._fixed = exact or template[:2] == "FX"
         self._patterns: set[str] = set()
         self._spare = 0
@@ -104,9 +106,11 @@ class TemplateFields:
         if self._by_weeks and any(map(_GREGORIAN.fullmatch, self._patterns)):
             _refuse("invalid combination of date conventions")
         if name in _WORDS:
-            key, value = _WORDS[name][0], self._word(piece.field, _WORDS[name][1])
+            key = _WORDS[name][0]
+            value = self._word(piece.field, _WORDS[name][1])
         elif name in _NUMBERS:
-            key, value = _NUMBERS[name][0], self._number(piece, follows)
+            key = _NUMBERS[name][0]
+            value = self._number(piece, follows)
         else:
             raise sql_error(
                 SqlState.FEATURE_NOT_SUPPORTED,
@@ -114,7 +118,8 @@ class TemplateFields:
             )
         if self.fields.get(key, 0) not in (0, value):
             _refuse(f'conflicting values for "{piece.field}" field in formatting string')
-        self.fields[key], self._spare = value, 0
+        self.fields[key] = value
+        self._spare = 0
         self._pass_blanks()
 
     @property
@@ -131,7 +136,8 @@ class TemplateFields:
         return words.index(word) + 1
 
     def _number(self, piece: Piece, follows: Piece | None) -> int:
-        name, (key, width) = piece.field, _NUMBERS[piece.field]
+        name = piece.field
+        (key, width) = _NUMBERS[piece.field]
         if name == "TZH":
             sign = self._text[self._at : self._at + 1]
             signed = sign in ("+", "-", " ")
@@ -149,13 +155,15 @@ class TemplateFields:
         return value % 7 + 1 if name == "ID" else value
 
     def _digits(self, name: str, width: int, exactly: bool) -> str:
-        text, at = self._text, self._at
+        text = self._text
+        at = self._at
         match = _THOUSANDS.match if name == "Y,YYY" else _INTEGER.match
         found = match(text, at, at + width if exactly else len(text))
         if found is None or (exactly and len(found[0]) < width):
             detail = "Value must be an integer." if found is None else f"Field requires {width} characters."
             _refuse(f'invalid value "{text[at : at + width]}" for "{name}"', detail)
-        digits, self._at = found[0].replace(",", ""), found.end()
+        digits = found[0].replace(",", "")
+        self._at = found.end()
         if len(digits) > 20 or not -(2**31) <= int(digits) < 2**31:
             detail = "Value must be in the range -2147483648 to 2147483647."
             raise sql_error(
@@ -172,7 +180,8 @@ class TemplateFields:
 
     def _year(self) -> int:
         """Return the astronomical year, in which 0 is 1 BC."""
-        year, century = self.fields.get("year", 0), self.fields.get("CC", 0)
+        year = self.fields.get("year", 0)
+        century = self.fields.get("CC", 0)
         if century and not (year and self._patterns.isdisjoint(("YY", "Y", "IY", "I"))):
             within = (year % 100 or 100) if year else 100 if self.fields.get("era") in (2, 4) else 1
             year = (abs(century) * 100 - 100 + within) * (1 if century > 0 else -1)
@@ -181,13 +190,16 @@ class TemplateFields:
         return year + (year < 0)
 
     def days(self) -> int:
-        get, year = self.fields.get, self._year()
+        get = self.fields.get
+        year = self._year()
         if get("J"):
             return self.fields["J"] - calendar.EPOCH_JULIAN
-        week, ordinal = get("WW", 0), get("DDD", 0)
+        week = get("WW", 0)
+        ordinal = get("DDD", 0)
         if week:
             ordinal = week * 7 - 6 + ((get("D", 2) - 2) % 7 if self._by_weeks else 0)
-        month, day = get("MM") or 1, get("DD") or (get("W") or 1) * 7 - 6
+        month = get("MM") or 1
+        day = get("DD") or (get("W") or 1) * 7 - 6
         if ordinal and (month == 1 or day == 1):
             if not year and "era" not in self.fields:
                 _refuse("cannot calculate day of year without year information")
@@ -204,8 +216,10 @@ class TemplateFields:
     def time_us(self) -> int:
         get = self.fields.get
         seconds = get("SSSS", 0)
-        hour, minute = get("HH") or seconds // 3600, get("MI") or seconds // 60 % 60
-        second, micro = get("SS") or seconds % 60, get("MS", 0) * 1000 + get("US", 0)
+        hour = get("HH") or seconds // 3600
+        minute = get("MI") or seconds // 60 % 60
+        second = get("SS") or seconds % 60
+        micro = get("MS", 0) * 1000 + get("US", 0)
         if get("half") or not self._patterns.isdisjoint(("HH", "HH12")):
             if not 1 <= hour <= 12:
                 hint = "Use the 24-hour clock, or give an hour between 1 and 12."
@@ -224,7 +238,8 @@ class TemplateFields:
         """Return the offset in seconds east, if the text has one."""
         if self._patterns.isdisjoint(("TZH", "TZM")):
             return None
-        hours, minutes = self.fields.get("TZH", 0), self.fields.get("TZM", 0)
+        hours = self.fields.get("TZH", 0)
+        minutes = self.fields.get("TZM", 0)
         if not (0 <= hours < 16 and 0 <= minutes < 60):
             raise sql_error(
                 SqlState.INVALID_TIME_ZONE_DISPLACEMENT_VALUE,
@@ -240,5 +255,6 @@ def to_date(text: str, template: str) -> int:
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
     """to_timestamp(text, template); without an offset, in the session's zone."""
     found = TemplateFields(text, template)
-    local, east = found.days() * DAY_US + found.time_us(), found.offset()
+    local = found.days() * DAY_US + found.time_us()
+    east = found.offset()
     return calendar.from_zone(local, ctx.zone) if east is None else calendar.checked(local - east * SECOND_US)

@@ -104,11 +104,11 @@ def _period_start(unit: str, days: int) -> int:
     if unit == "quarter":
         month = (month - 1) // 3 * 3 + 1
     elif unit != "month":
-        step, first = (
-            _YEAR_STEPS.get(unit, 1),
-            unit in ("century", "millennium"),
-        )  # these begin with the year 1
-        month, year = 1, (year - first) // step * step + first
+        # these begin with the year 1
+        step = _YEAR_STEPS.get(unit, 1)
+        first = unit in ("century", "millennium")
+        month = 1
+        year = (year - first) // step * step + first
     return calendar.checked(calendar.days_of(year, month, 1) * DAY_US)
 
 
@@ -141,7 +141,9 @@ def _trunc_day_in_zone(field: str, days: int, zone: Zone) -> int:
 def date_trunc_interval(field: str, span: Interval) -> Interval:
     """Truncate an interval to a unit. Weeks are not supported."""
     unit = _unit(field)
-    months, days, micros = span.months, span.days, span.microseconds
+    months = span.months
+    days = span.days
+    micros = span.microseconds
     if unit in _FIXED_STEPS:
         return Interval(months, days, 0 if unit == "day" else interval.truncated(micros, _FIXED_STEPS[unit]))
     sizes = {"month": 1, "quarter": 3, "year": 12, "decade": 120, "century": 1200, "millennium": 12_000}
@@ -430,10 +432,12 @@ Period = tuple[int | None, int | None]
 
 def _overlap(one: Period, other: Period) -> bool | None:
     """Port of PostgreSQL's overlaps_timestamp, including its handling of NULLs."""
-    first, second = _ordered(one), _ordered(other)
+    first = _ordered(one)
+    second = _ordered(other)
     if first is None or second is None:
         return None
-    (start, end), (begin, stop) = first, second
+    (start, end) = first
+    (begin, stop) = second
     if start == begin:
         return None if end is None or stop is None else True
     if start > begin:

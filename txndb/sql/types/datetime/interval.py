@@ -97,7 +97,8 @@ def fields_typmod(fields: str, precision: int = 0xFFFF) -> int:
     """The typmod of INTERVAL with a field list such as 'day' or 'hour to second'."""
     order = ("year", "month", "day", "hour", "minute", "second")
     words = fields.lower().split()
-    first, last = order.index(words[0]), order.index(words[-1])
+    first = order.index(words[0])
+    last = order.index(words[-1])
     bits = dict(_FIELD_BITS)
     mask = sum(1 << bits[name] for name in order[first : last + 1])
     return mask << 16 | precision
@@ -183,13 +184,18 @@ def parse_interval(text: str, typmod: int = -1) -> Interval:
 def _parse_words(text: str, typmod: int) -> _Sum:
     default_unit = _default_unit(typmod)
     from_minutes = fields_of(typmod) == "minute to second" if typmod >= 0 else False
-    parts, pending, ago, at, any_field = _Sum(), "", False, 0, False
+    parts = _Sum()
+    pending = ""
+    ago = False
+    at = 0
+    any_field = False
     while at < len(text):
         match = _TOKEN.match(text, at)
         if match is None:
             raise ValueError(text)
         at = match.end()
-        kind, token = match.lastgroup, match[0]
+        kind = match.lastgroup
+        token = match[0]
         if kind is None:
             continue
         any_field = True
@@ -216,7 +222,9 @@ def _parse_words(text: str, typmod: int) -> _Sum:
     if not any_field:
         raise ValueError(text)
     if ago:
-        parts.months, parts.days, parts.microseconds = -parts.months, -parts.days, -parts.microseconds
+        parts.months = -parts.months
+        parts.days = -parts.days
+        parts.microseconds = -parts.microseconds
     return parts
 
 
@@ -274,8 +282,11 @@ def apply_interval_typmod(value: Interval, typmod: int) -> Interval:
     """Cut to the fields of the typmod and round its seconds."""
     if typmod < 0:
         return value
-    mask, precision = typmod >> 16 & _FULL_RANGE, typmod & 0xFFFF
-    months, days, micros = value.months, value.days, value.microseconds
+    mask = typmod >> 16 & _FULL_RANGE
+    precision = typmod & 0xFFFF
+    months = value.months
+    days = value.days
+    micros = value.microseconds
     if mask != _FULL_RANGE:
         smallest = _default_unit(typmod)
         if smallest == "year":
@@ -355,12 +366,14 @@ def _cascaded(exact_months: float, exact_days: float, exact_micros: float) -> In
     """The interval of fractional parts; 22008 when one is out of range or no number."""
     if not (abs(exact_months) < _MICROSECONDS_END and abs(exact_days) < _MICROSECONDS_END):
         out_of_range()
-    months, days = int(exact_months), int(exact_days)
+    months = int(exact_months)
+    days = int(exact_days)
     month_days = _cleaned((exact_months - months) * MONTH_DAYS)
     seconds = _cleaned((exact_days - days + month_days - int(month_days)) * 86_400.0)
     if abs(seconds) >= 86_400:
         whole = int(seconds / 86_400)
-        days, seconds = days + whole, seconds - whole * 86_400.0
+        days = days + whole
+        seconds = seconds - whole * 86_400.0
     days += int(month_days)
     micros = exact_micros + seconds * SECOND_US
     if not abs(micros) < _MICROSECONDS_END:
@@ -385,7 +398,8 @@ def add_to_timestamp(stamp_us: int, span: Interval) -> int:
 def _add_months(stamp_us: int, months: int) -> int:
     fields = calendar.fields_of(stamp_us)
     total = fields.year * YEAR_MONTHS + fields.month - 1 + months
-    year, month = total // YEAR_MONTHS, total % YEAR_MONTHS + 1
+    year = total // YEAR_MONTHS
+    month = total % YEAR_MONTHS + 1
     day = min(fields.day, calendar.month_days(year, month))
     return calendar.checked(calendar.days_of(year, month, day) * DAY_US + stamp_us % DAY_US)
 
@@ -438,11 +452,15 @@ def justify_days(value: Interval) -> Interval:
 def justify_interval(value: Interval) -> Interval:
     """Apply both `justify_hours` and `justify_days`, with one sign for all three parts."""
     step = justify_days(justify_hours(justify_days(value) if value.days * value.microseconds > 0 else value))
-    months, days, micros = step.months, step.days, step.microseconds
+    months = step.months
+    days = step.days
+    micros = step.microseconds
     if months > 0 and (days < 0 or (days == 0 and micros < 0)):
-        months, days = months - 1, days + MONTH_DAYS
+        months = months - 1
+        days = days + MONTH_DAYS
     elif months < 0 and (days > 0 or (days == 0 and micros > 0)):
-        months, days = months + 1, days - MONTH_DAYS
+        months = months + 1
+        days = days - MONTH_DAYS
     days, micros = _same_sign(days, micros, DAY_US)
     return make(months, days, micros)
 
@@ -453,13 +471,16 @@ def age(a_us: int, b_us: int) -> Interval:
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp out of range")
     if a_us < b_us:
         return negate(age(b_us, a_us))
-    later, earlier = calendar.fields_of(a_us), calendar.fields_of(b_us)
+    later = calendar.fields_of(a_us)
+    earlier = calendar.fields_of(b_us)
     months = (later.year - earlier.year) * YEAR_MONTHS + later.month - earlier.month
     days = later.day - earlier.day
     micros = a_us % DAY_US - b_us % DAY_US
     if micros < 0:
-        micros, days = micros + DAY_US, days - 1
+        micros = micros + DAY_US
+        days = days - 1
     if days < 0:
         # borrow the month of the earlier date, as PostgreSQL's timestamp_age does
-        days, months = days + calendar.month_days(earlier.year, earlier.month), months - 1
+        days = days + calendar.month_days(earlier.year, earlier.month)
+        months = months - 1
     return make(months, days, micros)

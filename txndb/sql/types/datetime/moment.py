@@ -71,11 +71,15 @@ class ParsedDateTime:
         """An offset in seconds east, or a zone."""
         self.special = ""
         """A word such as 'now'."""
-        self._text, self._what, self._order, self._clock = text, what, order, clock
+        self._text = text
+        self._what = what
+        self._order = order
+        self._clock = clock
         self._date: dict[str, str] = {}
         self._month_named = False
         self._era = self._half_day = ""
-        text, at = text.strip(BLANKS), 0
+        text = text.strip(BLANKS)
+        at = 0
         if len(text) > _CHARACTERS_MAX:
             self.bad()
         while at < len(text):
@@ -178,7 +182,8 @@ class ParsedDateTime:
 
     def _place(self, digits: str) -> None:
         """Take a number as the next field of the date."""
-        date, long = self._date, len(digits) > 2
+        date = self._date
+        long = len(digits) > 2
         known = "".join(name[0] for name in ("year", "month", "day", "ordinal") if name in date)
         if int(digits) >= 2**31:
             self._overflow()
@@ -189,7 +194,8 @@ class ParsedDateTime:
         elif known == "m" and self._month_named and (long or self._order == "YMD"):
             date["year"] = digits
         elif known == "ym" and self._month_named and long and len(date["year"]) <= 2:
-            date["day"], date["year"] = date["year"], digits
+            date["day"] = date["year"]
+            date["year"] = digits
         else:
             date[_NEXT.get(known) or self.bad()] = digits
 
@@ -201,7 +207,8 @@ class ParsedDateTime:
             if "day" in date or not 1 <= int(date["month"]) <= 31:
                 self.bad()
             date["day"] = date["month"]
-        date["month"], self._month_named = str(_MONTHS[word]), True
+        date["month"] = str(_MONTHS[word])
+        self._month_named = True
 
     def _on_word(self, token: str) -> None:
         word = "infinity" if token.lower() == "+infinity" else token.lower()

@@ -38,7 +38,9 @@ def parse_date(text: str, ctx: EvalContext) -> int:
     """The day number of a DATE literal."""
     match = _ISO_DATE.match(text)
     if match is not None:
-        year, month, day = int(match[1]), int(match[2]), int(match[3])
+        year = int(match[1])
+        month = int(match[2])
+        day = int(match[3])
         if year and 1 <= month <= 12 and 1 <= day <= calendar.month_days(year, month):
             return calendar.days_of(year, month, day)
     moment = ParsedDateTime(text, "date", ctx.styles.order)
@@ -54,8 +56,12 @@ def parse_date(text: str, ctx: EvalContext) -> int:
 
 def _iso_fields(match: re.Match[str]) -> int | None:
     """The local time of a match of _ISO_STAMP, or None where the slow path must give the error."""
-    year, month, day = int(match[1]), int(match[2]), int(match[3])
-    hour, minute, second = int(match[4]), int(match[5]), int(match[6])
+    year = int(match[1])
+    month = int(match[2])
+    day = int(match[3])
+    hour = int(match[4])
+    minute = int(match[5])
+    second = int(match[6])
     if not (year and 1 <= month <= 12 and 1 <= day <= calendar.month_days(year, month)):
         return None
     if hour > 23 or minute > 59 or second > 59:

@@ -46,7 +46,8 @@ def _counts(value: Interval) -> list[str]:
 def iso_interval(value: Interval) -> str:
     """P1Y2M3DT4H5M6.7S."""
     parts = [count and count + unit for count, unit in zip(_counts(value), "YMDHMS", strict=True)]
-    date, time = "".join(parts[:3]), "".join(parts[3:])
+    date = "".join(parts[:3])
+    time = "".join(parts[3:])
     return f"P{date}" if date and not time else f"P{date}T{time or '0S'}"
 
 

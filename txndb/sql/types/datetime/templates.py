@@ -71,7 +71,8 @@ _SPELLED: Final = re.compile(r"month|mon|day|dy|[ap]\.m\.|[ap]m|a\.d\.|b\.c\.|ad
 
 @lru_cache(maxsize=256)
 def pieces_of(template: str) -> tuple[Piece, ...]:
-    out, fill = [], True
+    out = []
+    fill = True
     for found in _PIECE.finditer(_with_upper_fields(template)):
         kind = found.lastgroup
         if kind == "fm":
@@ -137,7 +138,8 @@ def _shown_year(year: int) -> int:
 
 
 def _year(piece: Piece, moment: _Moment) -> str | None:
-    name, fields = piece.field, moment.fields
+    name = piece.field
+    fields = moment.fields
     year = _shown_year(fields.year)
     if name == "Y,YYY":
         text = f"{year // 1000},{year % 1000:03d}"
@@ -158,7 +160,9 @@ def _year(piece: Piece, moment: _Moment) -> str | None:
 
 
 def _calendar_field(piece: Piece, moment: _Moment) -> str | None:
-    name, fields, days = piece.field, moment.fields, moment.days
+    name = piece.field
+    fields = moment.fields
+    days = moment.days
     if name.upper() in ("MONTH", "MON"):
         full = calendar.MONTH_NAMES[fields.month - 1]
         return _named(full, 9, piece) if name.upper() == "MONTH" else _named(full[:3], 3, piece)
@@ -192,7 +196,8 @@ def _roman(month: int, piece: Piece) -> str:
 
 
 def _zone_field(piece: Piece, moment: _Moment) -> str:
-    name, zone = piece.field, moment.zone
+    name = piece.field
+    zone = moment.zone
     if zone is None:
         return {"TZ": "", "tz": "", "OF": "+00", "TZH": "+00", "TZM": "00"}[name]
     offset = zone.offset_at(moment.instant_us)

@@ -185,7 +185,8 @@ def subscripted(text: str, *steps: str) -> str | None:
 
 def contains(a: str, b: str) -> bool:
     """a @> b. An array contains a scalar that is one of its elements, on the outermost level alone."""
-    whole, part = load(a), load(b)
+    whole = load(a)
+    part = load(b)
     if type(whole) is list and type(part) not in (list, dict):
         return any(_equal(item, part) for item in whole)
     return _contains(whole, part)
@@ -222,7 +223,8 @@ def exists_all(text: str, keys: list[str | None]) -> bool:
 
 def concatenate(a: str, b: str) -> str:
     """jsonb || jsonb: two objects are merged; everything else is put into one array."""
-    left, right = load(a), load(b)
+    left = load(a)
+    right = load(b)
     if type(left) is dict and type(right) is dict:
         return dump({**left, **right})
     return dump([*(left if type(left) is list else [left]), *(right if type(right) is list else [right])])
@@ -278,7 +280,8 @@ def _step_error(position: int, step: str) -> Exception:
 
 def _changed(value: Any, path: Sequence[str | None], change: Change, position: int = 1) -> Any:
     """Return a copy with the container at the path changed, or the same value if the path does not exist."""
-    step, rest = path[0], path[1:]
+    step = path[0]
+    rest = path[1:]
     if isinstance(step, list):
         raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     if step is None:
@@ -364,7 +367,8 @@ def set_path_lax(
 
 def insert_path(text: str, path: list[str | None], new: str, after: bool = False) -> str:
     """jsonb_insert."""
-    value, item = _container(text, "set path in"), load(new)
+    value = _container(text, "set path in")
+    item = load(new)
 
     def put(container: Any, where: Any) -> Any:
         if type(container) is dict:

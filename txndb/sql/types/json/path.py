@@ -189,7 +189,8 @@ class _Run:
             yield value
 
     def _method(self, step: Node, value: Any, place: _Place) -> Iterator[Any]:
-        name, kind = step[1], _kind(value)
+        name = step[1]
+        kind = _kind(value)
         if name == "type":
             yield kind
         elif name == "size":
@@ -352,7 +353,8 @@ def _compare(sign: str, a: Any, b: Any, ctx: EvalContext | None) -> bool | None:
     if type(a) is type(b) is PathDateTime:
         keys = pathtimes.order_keys(a, b, ctx)
         return None if keys is None else bool(_TESTS[sign](*keys))
-    kind, other = _kind(a), _kind(b)
+    kind = _kind(a)
+    other = _kind(b)
     if kind != other:
         if "null" in (kind, other):
             return sign == "!="

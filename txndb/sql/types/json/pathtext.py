@@ -169,7 +169,8 @@ class _Parser:
     def signed(self) -> Node:
         if self.mark in ("+", "-"):
             self.at += 1
-            sign, inner = self.tokens[self.at - 1][1], _bare(self.signed())
+            sign = self.tokens[self.at - 1][1]
+            inner = _bare(self.signed())
             if _is_number(inner):
                 return "value", decimals.negate(inner[1]) if sign == "-" else inner[1]
             return "sign", sign, inner

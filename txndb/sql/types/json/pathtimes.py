@@ -59,7 +59,8 @@ def read(text: str, template: str | None) -> PathDateTime:
             hint=hint,
         )
     found = TemplateFields(text, template, exact=True)
-    dated, timed = found.fields.keys() - _CLOCK - {"TZH", "TZM"}, found.fields.keys() & _CLOCK
+    dated = found.fields.keys() - _CLOCK - {"TZH", "TZM"}
+    timed = found.fields.keys() & _CLOCK
     if not timed and (not dated or found.offset() is not None):
         raise sql_error(SqlState.INVALID_DATETIME_FORMAT, "datetime format is not timed")
     days = calendar.checked_date(found.days()) if dated else None
@@ -72,7 +73,8 @@ def order_keys(a: PathDateTime, b: PathDateTime, ctx: EvalContext | None) -> lis
         return None
     keys = []
     for one, other in ((a, b), (b, a)):
-        local, east = (one.days or 0) * DAY_US + (one.time_us or 0), one.east or 0
+        local = (one.days or 0) * DAY_US + (one.time_us or 0)
+        east = one.east or 0
         if one.east is None and other.east is not None:
             if ctx is None:
                 message = f"cannot convert value from {one.kind} to {other.kind} without time zone usage"

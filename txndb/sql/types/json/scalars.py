@@ -45,7 +45,8 @@ def number(type_name: str) -> Callable[[str], Decimal]:
 
 def integer(type_name: str, bits: int) -> Callable[[str], int]:
     """jsonb to an integer type."""
-    of_text, bound = number(type_name), 1 << bits
+    of_text = number(type_name)
+    bound = 1 << bits
     return lambda text: decimals.to_int(of_text(text), -bound, bound - 1, type_name)
 
 

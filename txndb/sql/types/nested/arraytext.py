@@ -37,7 +37,9 @@ def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
         _malformed(text, 'Array value must start with "{" or dimension information.')
     root: list[Any] = []
     stack: list[list[Any]] = []
-    at, expect_item, done = 0, True, False
+    at = 0
+    expect_item = True
+    done = False
     while at < len(body):
         if done:
             _malformed(text, "Junk after closing right brace.")
@@ -60,7 +62,8 @@ def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
             if expect_item and (stack[-1] or len(stack) > 1):
                 _malformed(text, 'Unexpected "}" character.')
             stack.pop()
-            expect_item, done = False, not stack
+            expect_item = False
+            done = not stack
         elif mark == ",":
             if expect_item:
                 _malformed(text, 'Unexpected "," character.')

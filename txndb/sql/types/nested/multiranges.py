@@ -68,7 +68,9 @@ def hull(value: str) -> str:
 
 
 def intersection(a: str, b: str) -> str:
-    ones, others, found = members(a)[::-1], members(b)[::-1], []
+    ones = members(a)[::-1]
+    others = members(b)[::-1]
+    found = []
     while ones and others:
         found.append(ranges.intersection(ones[-1], others[-1]))
         (ones if ranges.not_right_of(ones[-1], others[-1]) else others).pop()
@@ -76,13 +78,15 @@ def intersection(a: str, b: str) -> str:
 
 
 def _gaps(value: str) -> Iterator[str]:
-    lower, included = None, False
+    lower = None
+    included = False
     for one in filter(None, map(ranges.parts, members(value))):
         if one.lower is not None:
             yield ranges.make(0, lower, one.lower, included, not one.lower_included)
         if one.upper is None:
             return
-        lower, included = one.upper, not one.upper_included
+        lower = one.upper
+        included = not one.upper_included
     yield ranges.make(0, lower, None, included, False)
 
 

@@ -68,20 +68,20 @@ def _comparable(bound: Any) -> Any:
 
 def make(oid: int, lower: Any, upper: Any, lower_included: bool, upper_included: bool) -> str:
     """Return the range value with these bounds."""
-    lower, upper = _comparable(lower), _comparable(upper)
+    lower = _comparable(lower)
+    upper = _comparable(upper)
     if lower is not None and upper is not None and lower > upper:
         raise sql_error(
             SqlState.DATA_EXCEPTION, "range lower bound must be less than or equal to range upper bound"
         )
     discrete = _DISCRETE.get(oid)
     if discrete is not None:
-        first, end = _moved(lower, not lower_included, discrete), _moved(upper, upper_included, discrete)
+        first = _moved(lower, not lower_included, discrete)
+        end = _moved(upper, upper_included, discrete)
         lower, lower_included = first, lower_included or first != lower  # an infinite date does not move
         upper, upper_included = end, upper_included and end == upper
-    lower_included, upper_included = (
-        lower_included and lower is not None,
-        upper_included and upper is not None,
-    )
+    lower_included = lower_included and lower is not None
+    upper_included = upper_included and upper is not None
     if lower is not None and upper is not None:
         if lower > upper or (lower == upper and not (lower_included and upper_included)):
             return EMPTY
@@ -213,7 +213,8 @@ def key_form(value: str) -> bytes:
 
 def contains_element(value: str, element: Any) -> bool:
     """range @> element."""
-    found, element = parts(value), _comparable(element)
+    found = parts(value)
+    element = _comparable(element)
     if found is None:
         return False
     above = found.lower is None or found.lower < element or (found.lower == element and found.lower_included)
@@ -223,7 +224,8 @@ def contains_element(value: str, element: Any) -> bool:
 
 def contains(a: str, b: str) -> bool:
     """range @> range."""
-    whole, part = parts(a), parts(b)
+    whole = parts(a)
+    part = parts(b)
     if part is None or whole is None:
         return part is None
     return _low_key(whole) <= _low_key(part) and _high_key(part) <= _high_key(whole)
@@ -238,25 +240,29 @@ def _before(a: Range, b: Range) -> bool:
 
 def overlaps(a: str, b: str) -> bool:
     """range && range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     return one is not None and other is not None and not (_before(one, other) or _before(other, one))
 
 
 def left_of(a: str, b: str) -> bool:
     """range << range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     return one is not None and other is not None and _before(one, other)
 
 
 def not_right_of(a: str, b: str) -> bool:
     """range &< range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     return one is not None and other is not None and _high_key(one) <= _high_key(other)
 
 
 def not_left_of(a: str, b: str) -> bool:
     """range &> range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     return one is not None and other is not None and _low_key(one) >= _low_key(other)
 
 
@@ -266,7 +272,8 @@ def _meets(a: Range, b: Range) -> bool:
 
 def adjacent(a: str, b: str) -> bool:
     """range -|- range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     return one is not None and other is not None and (_meets(one, other) or _meets(other, one))
 
 
@@ -277,7 +284,8 @@ def _of(low: Range, high: Range) -> str:
 
 def merge(a: str, b: str) -> str:
     """range_merge: the least range that holds both. Of two equal bounds it has the second, as in PostgreSQL."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     if one is None or other is None:
         return b if one is None else a
     return _of(min(other, one, key=_low_key), max(other, one, key=_high_key))
@@ -292,7 +300,8 @@ def union(a: str, b: str) -> str:
 
 def intersection(a: str, b: str) -> str:
     """range * range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     if one is None or other is None or not overlaps(a, b):
         return EMPTY
     return _of(max(one, other, key=_low_key), min(one, other, key=_high_key))
@@ -300,10 +309,12 @@ def intersection(a: str, b: str) -> str:
 
 def difference(a: str, b: str) -> str:
     """range - range."""
-    one, other = parts(a), parts(b)
+    one = parts(a)
+    other = parts(b)
     if one is None or other is None or not overlaps(a, b):
         return a
-    begins, ends = _low_key(one) < _low_key(other), _high_key(other) < _high_key(one)
+    begins = _low_key(one) < _low_key(other)
+    ends = _high_key(other) < _high_key(one)
     if begins and ends:
         raise sql_error(SqlState.DATA_EXCEPTION, "result of range difference would not be contiguous")
     if begins:

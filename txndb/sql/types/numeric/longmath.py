@@ -53,10 +53,13 @@ def _ln(value: int, bits: int) -> int:
         value = math.isqrt(value << bits)
     one = 1 << bits
     power = (abs(value - one) << bits) // (value + one)
-    square, total, divisor = power * power >> bits, 0, 1
+    square = power * power >> bits
+    total = 0
+    divisor = 1
     while power:
         total += power // divisor
-        power, divisor = power * square >> bits, divisor + 2
+        power = power * square >> bits
+        divisor = divisor + 2
     return (total if value >= one else -total) << _HALVINGS + 1
 
 
@@ -72,7 +75,8 @@ def _exp(value: int, bits: int) -> int:
     count = 1
     while term:
         term = (term * value >> bits) // count
-        total, count = total + term, count + 1
+        total = total + term
+        count = count + 1
     for _ in range(_HALVINGS):
         total = total * total >> bits
     return total

@@ -57,7 +57,10 @@ def _parse(template: str) -> _Template:
     """Cut a template into (kind, text) pieces and count its digit places."""
     pieces: list[tuple[str, str]] = []
     before = after = after_zero = shift = 0
-    first_zero, fill, point, shifted = -1, True, False, False
+    first_zero = -1
+    fill = True
+    point = False
+    shifted = False
     has_brackets = False
     for found in _PIECE.finditer(template):
         if found.lastgroup != "mark":
@@ -76,7 +79,9 @@ def _parse(template: str) -> _Template:
                 raise sql_error(SqlState.SYNTAX_ERROR, f'"{mark}" must be ahead of "PR"')
             if mark == "0" and first_zero < 0 and not point:
                 first_zero = before
-            after, before, shift = after + point, before + (not point), shift + shifted
+            after = after + point
+            before = before + (not point)
+            shift = shift + shifted
             after_zero = after if mark == "0" and point else after_zero
             pieces.append(("digit", "after" if point else "before"))
         elif mark == "V":
@@ -135,7 +140,8 @@ def _roman(number: Decimal, fill: bool, lower: bool) -> str:
         return "#" * _ROMAN_WIDTH
     text = ""
     for size, letters in _ROMAN:
-        text, value = text + letters * (value // size), value % size
+        text = text + letters * (value // size)
+        value = value % size
     text = text.lower() if lower else text
     return text.rjust(_ROMAN_WIDTH) if fill else text
 
@@ -173,10 +179,12 @@ def _positional(number: Decimal, parsed: _Template, shown: int) -> str:
         before, after = _digits(number, parsed)
         after = after[:shown]
     else:
-        before, after = "#" * parsed.before, "#" * parsed.after
+        before = "#" * parsed.before
+        after = "#" * parsed.after
         word = "NaN" if number.is_nan() else "Infinity"
         if parsed.before >= len(word):
-            before, after = word.rjust(parsed.before), ""
+            before = word.rjust(parsed.before)
+            after = ""
     negative = number.is_signed() and any(character not in "0 " for character in before + after)
     if parsed.first_zero >= 0:
         before = before[: parsed.first_zero] + before[parsed.first_zero :].replace(" ", "0")
@@ -322,7 +330,8 @@ class _Reader:
     def _skip(self, count: int) -> None:
         """Skip characters that are not part of the number."""
         while count and self.at < len(self.text) and self.text[self.at] not in "0123456789.,+-":
-            self.at, count = self.at + 1, count - 1
+            self.at = self.at + 1
+            count = count - 1
 
     def _digit(self) -> None:
         """One place of the template: a digit, the point, or a character that is dropped."""

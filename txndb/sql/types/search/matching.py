@@ -47,12 +47,14 @@ def _ends(vector: Vector, query: Query) -> _Ends | None:
     right = _ends(vector, query.right)
     if query.sign == "!":
         return None if right is None else right._replace(others=not right.others)
-    left, either = _ends(vector, query.left), query.sign == "|"
+    left = _ends(vector, query.left)
+    either = query.sign == "|"
     if (all if either else any)(side is not None and not side for side in (left, right)):
         return _Ends()
     if left is None or right is None:
         return None
-    left, right = left or _Ends(), right or _Ends()
+    left = left or _Ends()
+    right = right or _Ends()
     width = left.width + query.distance + right.width if query.sign == "<" else max(left.width, right.width)
     ones = {at + width - left.width for at in left.positions}
     twos = {at + (width - right.width) * (query.sign != "<") for at in right.positions}
@@ -89,7 +91,8 @@ def needed(query: Query) -> list[list[str]]:
         return []
     if isinstance(query, Lexeme) or query.sign == "!":
         return [[query.text] if isinstance(query, Lexeme) and not query.prefix else []]
-    left, right = needed(query.left), needed(query.right)
+    left = needed(query.left)
+    right = needed(query.right)
     if query.sign == "|":
         return left + right
     if len(left) > 1 and len(right) > 1:  # their product may be huge, and one side will do
@@ -135,7 +138,8 @@ def _by_frequency(found: list[list[Places]], weights: list[float]) -> float:
     """Rank by frequency: the n-th occurrence counts 1/n², and the one with the highest weight counts fully."""
     total = 0.0
     for places in (places for entries in found for places in entries):
-        each, part = [weights[weight] for weight in places.values() or (0,)], 0.0
+        each = [weights[weight] for weight in places.values() or (0,)]
+        part = 0.0
         for number, weight in enumerate(each, 1):
             part = _real(part + _real(weight / number**2))
         most = max(each)
@@ -147,7 +151,8 @@ def _by_frequency(found: list[list[Places]], weights: list[float]) -> float:
 
 def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
     """Rank by proximity: each pair of different lexemes counts, and closer pairs count more."""
-    total, nowhere = None, {POSITION_MAX: 0}
+    total = None
+    nowhere = {POSITION_MAX: 0}
     for earlier, later in combinations(filter(None, found), 2):
         for places in later:
             for (a, one), (b, other) in product(
@@ -166,7 +171,9 @@ def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
 
 def rank(weights: Sequence[Any], value: str, wanted: str, method: int = 0) -> float:
     """ts_rank."""
-    vector, query, checked = vectors.load(value), queries.load(wanted), _checked(weights)
+    vector = vectors.load(value)
+    query = queries.load(wanted)
+    checked = _checked(weights)
     if not vector or query is None:
         return 0.0
     lexemes = sorted({one.text: one for one in reversed(_lexemes(query))}.values())
@@ -199,12 +206,15 @@ def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
 
 def rank_by_covers(weights: Sequence[Any], value: str, wanted: str, method: int = 0) -> float:
     """ts_rank_cd: Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term Queries" (1999)."""
-    vector, query, checked = vectors.load(value), queries.load(wanted), _checked(weights)
+    vector = vectors.load(value)
+    query = queries.load(wanted)
+    checked = _checked(weights)
     named = ((text, one) for one in _lexemes(query) for text in _named(vector, one))
     hits = sorted(
         {(at, vector[text][at], text) for text, one in named for at in _weighing(vector[text], one)}
     )
-    total, middles = 0.0, []
+    total = 0.0
+    middles = []
     for cover in _covers(hits, query):
         noise = cover[-1][0] - cover[0][0] - len(cover) + 1
         mean = len(cover) / sum(

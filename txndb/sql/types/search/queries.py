@@ -101,7 +101,8 @@ def _without_gaps(query: Query) -> tuple[Query, int, int]:
     """Remove stop words, and return the query with the widths that they added on its left and right."""
     if not isinstance(query, Joined):
         return query, 0, 0
-    (left, before, between), (right, more, after) = _without_gaps(query.left), _without_gaps(query.right)
+    (left, before, between) = _without_gaps(query.left)
+    (right, more, after) = _without_gaps(query.right)
     phrase = query.sign == "<"
     if query.sign == "!":
         return right and query._replace(right=right), more, after
@@ -124,7 +125,8 @@ def _text(query: Query, outer: float, exact: bool) -> str:
     if isinstance(query, Lexeme):
         marks = "*" * query.prefix + "".join(WEIGHTS[at] for at in (3, 2, 1, 0) if query.weights >> at & 1)
         return quoted(query.text) + (marks and ":" + marks)
-    level, sign = _LEVELS[query.sign], query.sign
+    level = _LEVELS[query.sign]
+    sign = query.sign
     if sign == "!":
         return "!" + _text(query.right, level, exact)
     right = _text(query.right, level + 0.5 * (exact or sign == "<"), exact)
@@ -173,12 +175,15 @@ def decode(data: bytes) -> str:
     rest = iter(data[4:])
 
     def node() -> Query:
-        kind, code = next(rest), next(rest)
+        kind = next(rest)
+        code = next(rest)
         if kind == 1:
-            prefix, text = bool(next(rest)), bytes(iter(rest.__next__, 0)).decode()
+            prefix = bool(next(rest))
+            text = bytes(iter(rest.__next__, 0)).decode()
             return Lexeme(text, code, prefix) if text else None
         sign = _CODES[1:][code - 1]
-        distance, right = next(rest) << 8 | next(rest) if sign == "<" else 0, node()
+        distance = next(rest) << 8 | next(rest) if sign == "<" else 0
+        right = node()
         return Joined(sign, None if sign == "!" else node(), right, distance)
 
     with suppress(StopIteration, ValueError, IndexError):

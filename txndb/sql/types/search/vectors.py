@@ -92,7 +92,8 @@ def canonical(text: str) -> str:
 
 def order_key(value: str) -> bytes:
     """Return the sort key. As in PostgreSQL, smaller vectors come first, and the order has no other meaning."""
-    vector, size = load(value), 0
+    vector = load(value)
+    size = 0
     for lexeme, places in vector.items():
         size += 4 + len(lexeme.encode())
         size += size % 2 + 2 + 2 * len(places) if places else 0
@@ -110,7 +111,9 @@ def encode(value: str) -> bytes:
 
 
 def decode(data: bytes) -> str:
-    entries, at, data = [], 4, bytes(data)
+    entries = []
+    at = 4
+    data = bytes(data)
     try:
         for _ in range(*struct.unpack_from("!I", data)):
             end = data.index(0, at + 1)

@@ -17,7 +17,8 @@ from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sqlstate import SqlState
 
-SIMPLE, ENGLISH = 3748, 13164
+SIMPLE = 3748
+ENGLISH = 13164
 CONFIGURATIONS: Final = {SIMPLE: "simple", ENGLISH: "english"}
 UNACCENT: Final = 13574
 DICTIONARIES: Final = {3765: "simple", 13163: "english_stem", UNACCENT: "public.unaccent"}
@@ -132,7 +133,8 @@ class Token(NamedTuple):
 
 def tokens(oid: int, text: str) -> Iterator[Token]:
     """Yield all of a text in pieces, with the lexemes that `to_vector` makes of them."""
-    stem, at = _stemmer(oid, text), 0
+    stem = _stemmer(oid, text)
+    at = 0
     for found in _split(lower(text)):
         if at < found.start():
             yield Token("space", text[at : found.start()])
@@ -159,7 +161,8 @@ def tokens(oid: int, text: str) -> Iterator[Token]:
 
 def to_vector(oid: int, *texts: str, gap: int = 1) -> str:
     """Implement to_tsvector. `gap` positions lie between two texts, so that no phrase spans them."""
-    entries, first = [], 1
+    entries = []
+    first = 1
     for text in texts:
         found = list(_lexemes(oid, text))
         entries += [(lexeme, {at: 0}) for lexeme, at in zip(found, count(first)) if lexeme]
@@ -201,7 +204,8 @@ def web_query(oid: int, text: str) -> str:
     alternatives: list[list[Query]] = [[]]
     at = 0
     while at < len(text) and (found := _SEARCHED.match(text, at)):
-        part, at = _phrase(oid, Lexeme(found[2] or found[3] or "")), found.end()
+        part = _phrase(oid, Lexeme(found[2] or found[3] or ""))
+        at = found.end()
         for _ in range(found[1].count("-")):
             part = Joined("!", None, part)
         alternatives[-1].append(part)

@@ -50,8 +50,10 @@ def like_matcher(pattern: str, escape: str = "\\") -> Matcher:
 
 def _in_order(first: Run, middle: list[Run], last: Run) -> Matcher:
     """The test whether a text begins with a run, ends with another, and has the others between them in order."""
-    begins, ends = _test_at(first), _test_at(last)
-    start, least = len(first), len(first) + len(last)
+    begins = _test_at(first)
+    ends = _test_at(last)
+    start = len(first)
+    least = len(first) + len(last)
     finders = [_finder(run) for run in middle]
 
     def test(value: str) -> bool:
@@ -193,7 +195,8 @@ def like_escape(pattern: str, escape: str) -> str:
         return pattern
     if not escape:
         return pattern.replace("\\", "\\\\")
-    out, at = [], 0
+    out = []
+    at = 0
     while at < len(pattern):
         character = pattern[at]
         if character == escape:

@@ -117,7 +117,8 @@ def regexp_replace_from(
     for number, found in enumerate(find_all(value, pattern, flags.replace("g", ""), start - 1), 1):
         if count in (0, number):
             out += (value[at : found.start()], _expand_template(template, found))
-            at, length = found.end(), length + len(out[-1])
+            at = found.end()
+            length = length + len(out[-1])
             if length > TEXT_CHARACTERS_MAX:
                 too_long()
         if number == count:
@@ -148,7 +149,8 @@ def regexp_substr(
 def regexp_split_to_array(value: str, pattern: str, flags: str = "") -> list[str]:
     """Split at the matches. Empty matches at either end or right after another match do not split."""
     _not_global("regexp_split_to_array", flags)
-    parts, last = [], 0
+    parts = []
+    last = 0
     for found in find_all(value, pattern, flags):
         if found.end() == found.start() and found.start() in (last, len(value)):
             continue

@@ -269,7 +269,10 @@ _FORMAT_SPECIFIER: Final = re.compile(
 
 def format_sql(template: str, arguments: list[str | None]) -> str:
     """format(template, …): %s text, %I identifier, %L literal, with positions and widths."""
-    out, at, taken, length = [], 0, 0, 0
+    out = []
+    at = 0
+    taken = 0
+    length = 0
 
     def take(position: str | None) -> str | None:
         nonlocal taken
@@ -297,7 +300,8 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
             raise sql_error(
                 SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type integer: "{given}"'
             )
-        text, width = _formatted(kind, take(found["position"])), _format_number(given.lstrip("-"))
+        text = _formatted(kind, take(found["position"]))
+        width = _format_number(given.lstrip("-"))
         length += max(width, len(text))
         _bounded(length)
         out.append(text.ljust(width) if found["flag"] or given[0] == "-" else text.rjust(width))
