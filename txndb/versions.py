@@ -72,7 +72,7 @@ class Since:
     """A scan's program may ask for single columns, and use CASE, COALESCE and some functions."""
 
     LOCKS_WITH_COMMIT: Final = 7
-    """A 1PC or a prepare takes the locks that are free, and an attempt's locks can pass to its heir."""
+    """A 1PC or a prepare takes the locks that are free, and an attempt's locks can pass to its successor."""
     PARALLEL_COMMITS: Final = 7
     """An attempt is committed once all its prepares are applied (rule M8), and decisions are forgotten in bulk."""
     WOUND_AFTER_GRACE: Final = 7

@@ -33,7 +33,7 @@ COPIED = (
     api.Prepare,
     api.Settle,
     api.Recover,
-    api.Bequeath,
+    api.TransferLocks,
     api.Resolve,
     api.Fence,
     api.Release,

@@ -191,8 +191,10 @@ def test_M7_a_commit_that_a_leader_takes_after_its_quorum_is_lost_may_still_happ
     assert world.read(1) == [b"1", None, None, None]
 
 
-@pytest.mark.parametrize("step", [api.Bequeath, api.Recover, api.Release], ids=lambda step: step.__name__)
-def test_K2_an_heir_gets_the_locks_that_a_split_has_taken_away(world: Cluster, step: type) -> None:
+@pytest.mark.parametrize(
+    "step", [api.TransferLocks, api.Recover, api.Release], ids=lambda step: step.__name__
+)
+def test_K2_a_successor_gets_the_locks_that_a_split_has_taken_away(world: Cluster, step: type) -> None:
     holder = world.node(3).begin()
     world.run(holder.get([Z]))
     txn = world.writing(Z, read=(A, B))

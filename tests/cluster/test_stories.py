@@ -121,16 +121,16 @@ class Story:
         self._machines[node].disk.capacity_bytes = FREE_BYTES
 
     def _do_lead(self, node: str) -> None:
-        heir = self._machines[node].machine
+        successor = self._machines[node].machine
 
         async def hand_over(store):
             for replica in list(store.leaders()):
-                store.handle(replica.range_id, TransferLease(replica.state.descriptor.start, heir), None)
+                store.handle(replica.range_id, TransferLease(replica.state.descriptor.start, successor), None)
 
         for host in self._machines.values():
             self._world.finish(host.incarnation.spawn(hand_over(self._world.node(host.machine).store)))
         self._world.wait(0.1)
-        assert list(self._world.node(heir).store.leaders())
+        assert list(self._world.node(successor).store.leaders())
 
     def _do_unsynced(self, node: str) -> None:
         self._machines[node].store.fail_next_sync = True

@@ -15,10 +15,10 @@ it got with each span, and age=N.
     decide NAME anchor=K at=N K K …        (first and last key of each participant)
     resolve NAME at=N K … | recover NAME anchor=K | forget NAME anchor=K | release NAME | check NAME
     onephase|prepare … [free=K,…] [absent=K,…]      with keys that it locks itself, and that must not exist
-    prepare … parallel=1 [listed=K,…] [after=N]     of a parallel commit
+    prepare … parallel=1 [listed_keys=K,…] [after=N]     of a parallel commit
     fence NAME K … | recover NAME anchor=K force=1 | forgetmany NAME …
     settle NAME=AT[,K,K…] …                resolves, or with participants decisions
-    bequeath NAME HEIR                     from now on HEIR names the tokens of NAME
+    transfer_locks NAME SUCCESSOR                 from now on SUCCESSOR names the tokens of NAME
     downgrade NAME NUMBER [shared=K,…] [freed=K,…]
     splitat KEY ID
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
@@ -184,7 +184,7 @@ def format_command(command: RangeCommand) -> str:
     for name, value in fields.items():
         if name in ("term", "generation", "right_replicas", "rows_max", "records_max"):
             continue
-        if name in ("key", "parallel", "listed", "force") and not value:
+        if name in ("key", "parallel", "listed_keys", "force") and not value:
             continue
         if name in ("at", "bound", "threshold", "before"):
             value = format_stamp(value)
@@ -196,7 +196,7 @@ def format_command(command: RangeCommand) -> str:
             value = ",".join(one.attempt.rstrip(b".").decode() for one in value)
         elif name == "writes":
             value = ",".join(f"{k.decode()}={'-' if v is None else v.decode()}" for k, v in value)
-        elif name in ("participants", "listed", "attempts"):
+        elif name in ("participants", "listed_keys", "attempts"):
             value = ",".join(key.rstrip(b".").decode() for key in value)
         elif isinstance(value, bytes):
             value = value.decode()
@@ -390,11 +390,11 @@ class RangeScript:
     def _do_prepare(self, command: Command) -> None:
         _, txn, token = self._txn(command)
         writes = self._writes(
-            command, "at", "age", "anchor", "token", "staged", "parallel", "listed", "after"
+            command, "at", "age", "anchor", "token", "staged", "parallel", "listed_keys", "after"
         )
         anchor = command.options["anchor"].encode()
         at = stamp(int(command.options.get("at", "0")))
-        free, absent, listed = (self._keys(command, option) for option in ("free", "absent", "listed"))
+        free, absent, listed = (self._keys(command, option) for option in ("free", "absent", "listed_keys"))
         staged, parallel = "staged" in command.options, "parallel" in command.options
         locks: list[api.Span] = [] if staged else [(key, None) for key, _ in writes if key not in free]
         after = stamp(int(command.options.get("after", "1000000000")))
@@ -420,10 +420,10 @@ class RangeScript:
     def _do_forgetmany(self, command: Command) -> None:
         self._send(api.ForgetMany([make_txn(name, 1).attempt for name in command.args]))
 
-    def _do_bequeath(self, command: Command) -> None:
+    def _do_transfer_locks(self, command: Command) -> None:
         name, txn, token = self._txn(command)
         self.spans[command.args[1]] = list(self.spans[name])
-        self._send(api.Bequeath(txn.attempt, token, b"a", b"b", make_txn(command.args[1], txn.age_ts)))
+        self._send(api.TransferLocks(txn.attempt, token, b"a", b"b", make_txn(command.args[1], txn.age_ts)))
 
     def _do_bound(self, command: Command) -> None:
         _, txn, _ = self._txn(command)

@@ -20,9 +20,9 @@ from txndb.ranges.lockitems import (
     SHARED,
     Item,
     ItemSet,
+    existence_key_of,
     items_conflict,
     items_of_keys,
-    tie_of,
 )
 from txndb.ranges.locks import LockTable
 
@@ -118,9 +118,9 @@ def test_consecutive_keys_are_locked_as_one_span(first: int) -> None:
     assert items_of_keys(keys, EXCLUSIVE) == [(keys[0], keys[-1] + b"\0", EXCLUSIVE)]
 
 
-def test_consecutive_keys_with_their_ties_are_locked_as_one_span() -> None:
+def test_consecutive_keys_with_their_existence_keys_are_locked_as_one_span() -> None:
     rows = [b"t" + encode_int(300 + n) for n in range(RUN_MIN)]
-    keys = [key for row in rows for key in (row, tie_of(row))]
+    keys = [key for row in rows for key in (row, existence_key_of(row))]
     assert items_of_keys(keys, EXCLUSIVE) == [(keys[0], keys[-1] + b"\0", EXCLUSIVE)]
     keys[3] = b"u"
     assert [item[0] for item in items_of_keys(keys, EXCLUSIVE)] == keys

@@ -351,4 +351,4 @@ def test_M8_the_anchor_is_the_key_that_was_waited_for() -> None:
         await (await write(gateway, b"b", b"p")).commit()
 
     prepares = [request for _, request in run(story).holders.requests if isinstance(request, api.Prepare)]
-    assert [(one.anchor, one.listed) for one in prepares] == [(b"p", []), (b"p", [b"b", b"p"])]
+    assert [(one.anchor, one.listed_keys) for one in prepares] == [(b"p", []), (b"p", [b"b", b"p"])]

@@ -1156,8 +1156,8 @@ class Raft:
         if self.id in config.voters:
             self._append_own(KIND_CONFIG, Config(config.voters, (), config.learners).encode())
         elif able := [voter for voter in config.voters if self.has_caught_up(voter)]:
-            heir = max(able, key=lambda voter: (self._progress[voter].match, voter))
-            self.transfer(heir, self._now_us, self.handover_payload)
+            successor = max(able, key=lambda voter: (self._progress[voter].match, voter))
+            self.transfer(successor, self._now_us, self.handover_payload)
 
     def _note_configs(self, entries: Sequence[Entry]) -> None:
         for entry in entries:

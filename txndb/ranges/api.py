@@ -29,7 +29,7 @@ UNKNOWN_TOO_OLD = 3
 BLOCK, NOWAIT, SKIP_LOCKED = 0, 1, 2
 """Wait policies, since cluster version 4. With NOWAIT a request is refused with 55P03 where it would wait for a running
 transaction or wound it. With SKIP_LOCKED a `Get` leaves those keys out."""
-OUTLIVED: Final = "it lasted longer than outcomes are kept"
+OUTLIVED_RETENTION: Final = "it lasted longer than outcomes are kept"
 
 
 class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -121,7 +121,7 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
 
 
-def hull(request: Scan | SnapshotScan) -> tuple[bytes, bytes]:
+def bounding_span(request: Scan | SnapshotScan) -> tuple[bytes, bytes]:
     """Return the smallest span that contains all spans of a scan."""
     if not request.more:
         return request.start, request.end
@@ -169,7 +169,7 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """The attempt is committed once all its prepares are applied (rule M8)."""
     not_after: Timestamp = Timestamp(0)
     """In a parallel commit, the highest bound that may be fixed (rule D1)."""
-    listed: list[bytes] = []
+    listed_keys: list[bytes] = []
     """In the anchor's prepare of a parallel commit, every key that the attempt writes."""
 
 
@@ -328,15 +328,15 @@ class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
     key: bytes
 
 
-class Bequeath(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """When the attempt ends, pass its locks and its token on to `heir`. The range must contain [start, end), in which
-    they lie. This and all later requests need cluster version 7."""
+class TransferLocks(msgspec.Struct, frozen=True, array_like=True, tag=25):
+    """When the attempt ends, pass its locks and its token on to `successor`. The range must contain [start, end), in
+    which they lie. This and all later requests need cluster version 7."""
 
     attempt: AttemptId
     token: bytes
     start: bytes
     end: bytes
-    heir: TxnMeta
+    successor: TxnMeta
 
 
 class Fence(msgspec.Struct, frozen=True, array_like=True, tag=26):
@@ -401,7 +401,7 @@ Request = (
     | Freeze
     | Merge
     | Close
-    | Bequeath
+    | TransferLocks
     | Fence
     | ForgetMany
     | Settle
@@ -432,7 +432,7 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     rows: list[tuple[bytes, bytes]]
     newest: Timestamp
     resume: bytes
-    passed: bool = False
+    is_optimistic: bool = False
     """Only the rows are locked, not the span (`Scan.allow_optimistic`)."""
     versions: bytes = b""
     """For a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""

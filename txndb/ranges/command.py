@@ -35,8 +35,8 @@ class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fal
     anchor: bytes
     writes: list[Write]
     parallel: bool = False
-    """A fence on one of the keys refuses it (rule M8). This and `listed` need cluster version 7."""
-    listed: list[bytes] = []
+    """A fence on one of the keys refuses it (rule M8). This and `listed_keys` need cluster version 7."""
+    listed_keys: list[bytes] = []
     """At the anchor of a parallel commit, every key that the attempt writes."""
 
 

@@ -38,7 +38,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     spans: list[tuple[bytes, bytes, Mode]]
     writes: list[bytes]
     no_wound: bool = False
-    heir: TxnMeta | None = None
+    successor: TxnMeta | None = None
     """Since cluster version 7."""
 
 
@@ -69,7 +69,7 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
             list(e.spans),
             sorted(e.writes),
             e.no_wound,
-            e.heir,
+            e.successor,
         )
         for e in entries
     ]
@@ -95,5 +95,5 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.spans = HeldSpans(handed.spans)
     entry.writes = dict.fromkeys(handed.writes)
     entry.no_wound = handed.no_wound
-    entry.heir = handed.heir
+    entry.successor = handed.successor
     return entry

@@ -66,7 +66,7 @@ from txndb.ranges.lockitems import (
     SHARED,
     Item,
     are_ascending,
-    group_with_ties,
+    group_with_existence_keys,
     items_of_keys,
 )
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
@@ -197,7 +197,7 @@ class Leaseholder:
             api.Freeze: self._on_freeze,
             api.Merge: self._on_merge,
             api.Close: self._on_close,
-            api.Bequeath: self._on_bequeath,
+            api.TransferLocks: self._on_transfer_locks,
             api.Fence: self._on_fence,
             api.Settle: self._on_settle,
             api.ForgetMany: self._on_forget_many,
@@ -281,7 +281,7 @@ class Leaseholder:
             entry.bound = record.bound
             entry.writes = dict.fromkeys(key for key, _ in record.writes)
         elif entry.state in (EntryState.PREPARED, EntryState.PROPOSED):
-            if entry.heir is not None:
+            if entry.successor is not None:
                 self.locks.adopt(entry)
                 self.locks.release(entry)
             return
@@ -645,7 +645,7 @@ class Leaseholder:
         locks = self.locks
         free: list[bytes] = []
         skipped: list[bytes] = []
-        for keys in group_with_ties(request.keys):
+        for keys in group_with_existence_keys(request.keys):
             taken = not locks.are_unwanted(keys, mode) and locks.is_taken(entry, items_of_keys(keys, mode))
             (skipped if taken else free).extend(keys)
         if locks.are_unwanted(free, mode):
@@ -688,7 +688,7 @@ class Leaseholder:
         return False
 
     def _on_scan(self, request: api.Scan, handle: Handle) -> api.Response | None:
-        moved = self._moved_span(*api.hull(request))
+        moved = self._moved_span(*api.bounding_span(request))
         if moved is not None:
             return moved
         entry = self._open(request.txn, request.token, request.no_wound)
@@ -701,16 +701,20 @@ class Leaseholder:
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
         may_wound = request.wait_policy == api.BLOCK
-        passed = request.allow_optimistic and self.locks.has_writer(entry, start, end, only_older=may_wound)
+        is_optimistic = request.allow_optimistic and self.locks.has_writer(
+            entry, start, end, only_older=may_wound
+        )
         # Never skip a prepared write: its client may already know that it committed.
-        passed = passed and all(one.part_of(start, end) is None for one in self.state.prepares.values())
-        if passed:
+        is_optimistic = is_optimistic and all(
+            one.part_of(start, end) is None for one in self.state.prepares.values()
+        )
+        if is_optimistic:
             items = [item for item in items if item[1] is None]
         for span, other in zip(request.more, page.more, strict=False):
             items += self._items_of_page(*other.covered(*span, request.reverse), other, request.mode)
         if not self._acquire(entry, items, handle, request):
             return None
-        return api.Rows(entry.token, page.rows, page.newest, page.resume, passed, more=page.more)
+        return api.Rows(entry.token, page.rows, page.newest, page.resume, is_optimistic, more=page.more)
 
     @staticmethod
     def _items_of_page(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
@@ -753,7 +757,7 @@ class Leaseholder:
         return api.ANSWER_TOO_LARGE if found is None else api.Values(b"", found[0], Timestamp(0))
 
     def _on_snapshot_scan(self, request: api.SnapshotScan, handle: Handle) -> api.Response | None:
-        moved = self._moved_span(*api.hull(request))
+        moved = self._moved_span(*api.bounding_span(request))
         if moved is not None:
             return moved
         ready = self._before_snapshot(request, handle)
@@ -905,7 +909,7 @@ class Leaseholder:
             return api.Wounded("its outcome is being resolved")
         if entry.state is EntryState.ACTIVE and self.state.too_old(entry.attempt):
             self._end_entry(entry)  # apply would refuse it (M6)
-            return api.Wounded(api.OUTLIVED)
+            return api.Wounded(api.OUTLIVED_RETENTION)
         proposal = self._by_attempt.get(entry.attempt)
         # A part proposed after a resolve in flight would stay prepared without a lock.
         another_part = entry.state is EntryState.PREPARED and kind is PrepareCommand and proposal is None
@@ -988,7 +992,7 @@ class Leaseholder:
             request.anchor,
             request.writes,
             request.parallel,
-            request.listed,
+            request.listed_keys,
         )
         self._propose_entry(command, entry, bound, request, handle)
         return None
@@ -1198,7 +1202,7 @@ class Leaseholder:
                 api.UNKNOWN_TOO_OLD, Timestamp(0), []
             )  # its record may have been collected (M6)
         if not request.force and (prepared := self.state.undecided(request.attempt)) is not None:
-            return api.Undecided(prepared.txn, prepared.listed)
+            return api.Undecided(prepared.txn, prepared.listed_keys)
         generation = self.state.descriptor.generation
         command = AbortCommand(self.term, generation, request.attempt, request.anchor, request.force)
         self._propose(command, request.attempt, self.locks.entries.get(request.attempt), handle)
@@ -1219,14 +1223,14 @@ class Leaseholder:
         self._propose(command, attempt, None, handle)
         return None
 
-    def _on_bequeath(self, request: api.Bequeath, handle: Handle) -> api.Response | None:
-        """Accept an unknown token too: an heir that gets nothing finds that out by itself (K1)."""
+    def _on_transfer_locks(self, request: api.TransferLocks, handle: Handle) -> api.Response | None:
+        """Accept an unknown token too: a successor that gets nothing finds that out by itself (K1)."""
         moved = self._moved_span(request.start, request.end)
         if moved is not None:
             return moved
         entry = self.locks.find(request.attempt, request.token)
         if entry is not None:
-            entry.heir = request.heir
+            entry.successor = request.successor
             entry.asked_us, entry.heard_us = 0, self.clock.source.monotonic_us()
         return api.Ok()
 
@@ -1477,7 +1481,7 @@ class Leaseholder:
             elif entry is not None:
                 entry.state, entry.bound = EntryState.ACTIVE, Timestamp(0)
                 self._end_entry(entry)
-            why = api.OUTLIVED if effect.outcome is None else "it was aborted by recovery"
+            why = api.OUTLIVED_RETENTION if effect.outcome is None else "it was aborted by recovery"
             self._answer_all(proposal.handles, api.Wounded(why))
             return
         if entry is not None:

@@ -29,40 +29,41 @@ RUN_MIN: Final = 64
 """Fewer keys are locked one by one: a point is looked up faster than a span."""
 
 
-def tie_of(key: bytes) -> bytes:
+def existence_key_of(key: bytes) -> bytes:
     """The key right after a row's or a unique index entry's, where no value is ever stored.
 
-    A lock on the tie protects the existence of the key, whereas a lock on the key itself protects its value. Foreign
-    keys and FOR KEY SHARE lock the tie shared. DELETE, FOR UPDATE and changes of a key lock it exclusively."""
+    A lock on the existence key protects the existence of the key, whereas a lock on the key itself protects its value.
+    Foreign keys and FOR KEY SHARE lock the existence key shared. DELETE, FOR UPDATE and changes of a key lock it
+    exclusively."""
     return key + b"\0"
 
 
-def group_with_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
-    """Group each key with its tie where that follows it: such a pair is granted together or not at all."""
+def group_with_existence_keys(keys: Iterable[bytes]) -> list[list[bytes]]:
+    """Group each key with its existence key where that follows it: such a pair is granted together or not at all."""
     groups: list[list[bytes]] = []
     for key in keys:
-        if groups and key == tie_of(groups[-1][0]):
+        if groups and key == existence_key_of(groups[-1][0]):
             groups[-1].append(key)
         else:
             groups.append([key])
     return groups
 
 
-def without_ties(keys: Iterable[bytes]) -> list[bytes]:
-    """Return the first key of each group that `group_with_ties` makes."""
+def without_existence_keys(keys: Iterable[bytes]) -> list[bytes]:
+    """Return the first key of each group that `group_with_existence_keys` makes."""
     rows: list[bytes] = []
-    tie = None
+    existence_key = None
     for key in keys:
-        if key != tie:
+        if key != existence_key:
             rows.append(key)
-            tie = key + b"\0"
+            existence_key = key + b"\0"
     return rows
 
 
 def items_of_keys(keys: Sequence[bytes], mode: int) -> list[Item]:
     """Return the lock items for these keys: one span if they are consecutive, as those of a bulk load are, because half
-    a million points take a second to release. Each key may be followed by its tie, as in a bulk DELETE."""
-    if len(keys) >= RUN_MIN and (_is_run(keys) or _is_run_with_ties(keys)):
+    a million points take a second to release. Each key may be followed by its existence key, as in a bulk DELETE."""
+    if len(keys) >= RUN_MIN and (_is_run(keys) or _is_run_with_existence_keys(keys)):
         return [(keys[0], keys[-1] + b"\0", mode)]
     return [(key, None, mode) for key in keys]
 
@@ -81,9 +82,9 @@ def _is_run(keys: Sequence[bytes]) -> bool:
     return len(set(map(len, keys))) == 1 and are_ascending(keys)
 
 
-def _is_run_with_ties(keys: Sequence[bytes]) -> bool:
+def _is_run_with_existence_keys(keys: Sequence[bytes]) -> bool:
     rows = keys[::2]
-    return _is_run(rows) and list(keys[1::2]) == list(map(tie_of, rows))
+    return _is_run(rows) and list(keys[1::2]) == list(map(existence_key_of, rows))
 
 
 def items_conflict(a: Item, b: Item) -> bool:

@@ -86,12 +86,12 @@ class LockEntry:
         "decided",
         "downgrade_number",
         "heard_us",
-        "heir",
         "no_wound",
         "points",
         "resolved",
         "spans",
         "state",
+        "successor",
         "token",
         "txn",
         "waited",
@@ -124,7 +124,7 @@ class LockEntry:
         """Whether one of its requests has been queued."""
         self.waiters: list[Waiter] = []
         """Its requests that are queued."""
-        self.heir: TxnMeta | None = None
+        self.successor: TxnMeta | None = None
         """The attempt that gets its locks when it ends."""
         self.downgrade_number: int | None = None
         """The number of its last `DowngradeLocks`. None in a transferred entry, which downgrades nothing any more."""
@@ -246,10 +246,10 @@ class LockTable:
         return entry
 
     def _inherit(self, attempt: bytes) -> LockEntry | None:
-        """End the entry whose heir this attempt is, and return the heir's. An heir sends requests only after the abort,
-        but the release may have missed a half of a split."""
+        """End the entry whose successor this attempt is, and return the successor's. A successor sends requests only
+        after the abort, but the release may have missed a half of a split."""
         for entry in self.entries.values():
-            if entry.heir is not None and entry.heir.attempt == attempt:
+            if entry.successor is not None and entry.successor.attempt == attempt:
                 if entry.state is EntryState.ACTIVE and not self.waiters_of(entry):
                     self.release(entry)
                 break
@@ -443,19 +443,19 @@ class LockTable:
     # -- letting go ----------------------------------------------------------------------------------------
 
     def release(self, entry: LockEntry) -> None:
-        """Drop an entry with all its locks, and grant the waiters that can proceed. If it has an heir, that gets the
-        locks and the token instead, so the locks are held without a gap."""
+        """Drop an entry with all its locks, and grant the waiters that can proceed. If it has a successor, that gets
+        the locks and the token instead, so the locks are held without a gap."""
         if self.entries.get(entry.attempt) is not entry:
             return
-        heir = None
-        if entry.heir is not None and not entry.resolved and entry.heir.attempt not in self.entries:
-            heir = LockEntry(entry.heir, entry.token)
-            heir.points, heir.spans = entry.points, HeldSpans(entry.spans)
-            heir.no_wound = entry.no_wound
-            heir.heard_us = entry.heard_us
+        successor = None
+        if entry.successor is not None and not entry.resolved and entry.successor.attempt not in self.entries:
+            successor = LockEntry(entry.successor, entry.token)
+            successor.points, successor.spans = entry.points, HeldSpans(entry.spans)
+            successor.no_wound = entry.no_wound
+            successor.heard_us = entry.heard_us
         self._remove(entry)
-        if heir is not None:
-            self.adopt(heir)
+        if successor is not None:
+            self.adopt(successor)
         if self.queue:
             self.pump()
 
@@ -680,7 +680,7 @@ class LockTable:
             twin.heard_us = entry.heard_us
             twin.decided = entry.decided
             twin.no_wound = entry.no_wound
-            twin.heir = entry.heir
+            twin.successor = entry.successor
             left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
             twin.points = {k: m for k, m in entry.points.items() if k >= cut}
             for s, e, m in entry.spans:

@@ -114,7 +114,7 @@ def _keys_of(request: api.Request) -> list[bytes]:
     if isinstance(request, api.Get | api.SnapshotGet):
         return request.keys
     if isinstance(request, api.Scan | api.SnapshotScan):
-        return list(api.hull(request))
+        return list(api.bounding_span(request))
     if isinstance(request, api.OnePhase | api.Prepare):
         return [key for key, _ in (*request.writes, *request.locks)]
     return []

@@ -65,7 +65,9 @@ class ReplicaReader:
         first = self._first_page(request, at, over_us)
         if not request.more or (first.resume and len(first.rows) != request.limit):
             return first
-        walk = self._walker(request, at, over_us, mvcc.cursor(self.state.engine, api.hull(request)[1]))
+        walk = self._walker(
+            request, at, over_us, mvcc.cursor(self.state.engine, api.bounding_span(request)[1])
+        )
         monotonic_us = self.clock.source.monotonic_us
         more: list[api.Rows] = []
         rows = first.rows

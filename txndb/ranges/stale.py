@@ -19,7 +19,7 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
         start = min(request.keys)
         end = max(request.keys) + b"\0"
     else:
-        start, end = api.hull(request)
+        start, end = api.bounding_span(request)
     state = reader.state
     if not state.descriptor.contains_span(start, end):
         return None

@@ -98,20 +98,20 @@ class ListingPrepareRecord(PrepareRecord, frozen=True, array_like=True, gc=False
     """The anchor's record of a parallel commit (rule M8). Other records lack the field, so that replicas of different
     releases store the same bytes."""
 
-    listed: list[bytes] = []
+    listed_keys: list[bytes] = []
 
 
 class PreparedAttempt:
     """An attempt's prepare record in memory: the parts it was prepared in, each a record of its own in the engine."""
 
-    __slots__ = ("anchor", "bound", "is_complete", "listed", "parts", "txn")
+    __slots__ = ("anchor", "bound", "is_complete", "listed_keys", "parts", "txn")
 
     def __init__(self, record: ListingPrepareRecord | PrepareCommand) -> None:
         self.txn = record.txn
         self.bound = record.bound
         """The bound of the first part. Readers at or above it wait (M3)."""
         self.anchor = record.anchor
-        self.listed = record.listed
+        self.listed_keys = record.listed_keys
         """At the anchor of a parallel commit, every key that the attempt writes (M8)."""
         self.is_complete = False
         """Whether the bound was fixed after all parts: there is a record of it, and no further part comes."""
@@ -161,8 +161,8 @@ class PreparedAttempt:
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
         """The engine's record of one part."""
-        if self.listed:
-            return ListingPrepareRecord(self.txn, self.bound, self.anchor, list(writes), self.listed)
+        if self.listed_keys:
+            return ListingPrepareRecord(self.txn, self.bound, self.anchor, list(writes), self.listed_keys)
         return PrepareRecord(self.txn, self.bound, self.anchor, list(writes))
 
 
@@ -537,7 +537,7 @@ class RangeState:
     def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:
         """Return the anchor's record of a parallel commit, whose client may already know that it committed (M8)."""
         prepared = self.prepares.get(attempt)
-        return prepared if prepared is not None and prepared.listed else None
+        return prepared if prepared is not None and prepared.listed_keys else None
 
     def _on_ingest(self, batch: WriteBatch, entry: Entry, command: IngestCommand) -> Effect:
         if command.versions and command.at <= self.gc_threshold:

@@ -21,7 +21,7 @@ def _tick_and_suspect(self: BackgroundTasks) -> None:
     for slot in list(self._node.store.awake):
         state = slot.replica.state
         for attempt, record in list(state.prepares.items()) if state is not None else ():
-            if record.listed and attempt[-1] % 2 and slot.replica.leaseholder is not None:
+            if record.listed_keys and attempt[-1] % 2 and slot.replica.leaseholder is not None:
                 self._drop(slot.replica, AttemptId(attempt))
 
 

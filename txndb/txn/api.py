@@ -35,11 +35,12 @@ class Lock(enum.IntEnum):
 
     NONE = 0
     KEY_SHARE = 1
-    """The row's tie is locked shared (`lockitems.tie_of`), as by FOR KEY SHARE. A `Txn` reads it as SHARED."""
+    """The row's existence key is locked shared (`lockitems.existence_key_of`), as by FOR KEY SHARE. A `Txn` reads it as
+    SHARED."""
     SHARED = 2
     EXCLUSIVE = 3
     UPDATE = 4
-    """The row and its tie are locked exclusively, as by FOR UPDATE and DELETE."""
+    """The row and its existence key are locked exclusively, as by FOR UPDATE and DELETE."""
 
 
 class ScanOptions(NamedTuple):

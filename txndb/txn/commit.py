@@ -161,10 +161,10 @@ class Commit:
         return None if refused or outcome.status == api.ABORTED else outcome
 
     async def _start_over(self) -> api.Outcome | None:
-        """Abort the attempt and go on as its heir. Returns the outcome instead if a late copy has committed it."""
+        """Abort the attempt and go on as its successor. Returns the outcome instead if a late copy has committed it."""
         txn = self._txn
         self._in_doubt = True
-        heir = await txn.bequeath()
+        successor = await txn.transfer_locks()
         if (outcome := await self._unless_aborted()) is not None:
             return outcome
         if self._cancelled:
@@ -172,7 +172,7 @@ class Commit:
         spans = self._asked or [(key, key) for key in self._keys]
         await recovery.resolve(self._sender, txn.attempt, Timestamp(0), spans, (b"", b""), self._deadline_us)
         await txn.release(self._keys)
-        txn.become(heir)
+        txn.become(successor)
         self._reset()
         return None
 
@@ -230,7 +230,7 @@ class Commit:
         """Commit in one phase if all locks lie in one range (M2). Returns None if they do not, or are too many."""
         txn = self._txn
         keys = self._keys
-        if len(txn.spans) > CHECKED_LOCKS_MAX or txn.passed:
+        if len(txn.spans) > CHECKED_LOCKS_MAX or txn.optimistic_pages:
             return None
         descriptor = self._sender.cached(keys[0]) or await self._sender.route(keys[0], self._deadline_us)
         if not self._all_inside(descriptor) or not (small or self._fit_one_entry(keys)):
@@ -279,7 +279,9 @@ class Commit:
                 return await self._ask_uncancellable()
             if isinstance(response, api.Outcome):
                 if response.status == api.UNKNOWN_TOO_OLD and not sending.ambiguous:
-                    raise self._txn.dead(api.OUTLIVED)  # apply refused it, and it was sent once (M6)
+                    raise self._txn.dead(
+                        api.OUTLIVED_RETENTION
+                    )  # apply refused it, and it was sent once (M6)
                 return response
             if isinstance(response, api.Declined):
                 self._in_doubt = True
@@ -363,7 +365,7 @@ class Commit:
         for start, end, _ in self._txn.spans:
             if end is not None or start not in writes:
                 return True
-        return bool(self._txn.passed)
+        return bool(self._txn.optimistic_pages)
 
     async def _after_commit_wait(self, at: Timestamp) -> api.Outcome:
         """Return the outcome of a parallel commit once its timestamp has passed (M8, T3). If this node's clock cannot
@@ -531,7 +533,7 @@ class Commit:
                 if not valid
                 for start, end in spans
             ]
-        if self._txn.passed:
+        if self._txn.optimistic_pages:
             await self._txn.validate_optimistic(at)
 
     # -- afterwards ----------------------------------------------------------------------------------------

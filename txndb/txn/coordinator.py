@@ -40,7 +40,14 @@ from txndb.ids import TIMESTAMP_MAX, Timestamp, Token, make_attempt_id
 from txndb.limits import CHECKED_LOCKS_MAX, DEADLOCK_TIMEOUT_US, GET_KEYS_MAX, LOCKED_SPANS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, group_with_ties, tie_of, without_ties
+from txndb.ranges.lockitems import (
+    EXCLUSIVE,
+    FREE_ONLY,
+    SHARED,
+    existence_key_of,
+    group_with_existence_keys,
+    without_existence_keys,
+)
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 from txndb.txn import optimistic_scan
@@ -302,8 +309,8 @@ def _hull(spans: list[api.Span]) -> tuple[bytes, bytes]:
     return min(start for start, _ in spans), max(end or start + b"\0" for start, end in spans)
 
 
-def _with_ties(keys: Sequence[bytes]) -> list[bytes]:
-    return [one for key in keys for one in (key, tie_of(key))]
+def _with_existence_keys(keys: Sequence[bytes]) -> list[bytes]:
+    return [one for key in keys for one in (key, existence_key_of(key))]
 
 
 class Transaction(Reads, Upgrading):
@@ -350,7 +357,7 @@ class Transaction(Reads, Upgrading):
         self.put = self.buffer.put
         self.absent: list[bytes] = []
         """The keys that must have no stored value at the commit."""
-        self.passed: list[optimistic_scan.OptimisticPage] = []
+        self.optimistic_pages: list[optimistic_scan.OptimisticPage] = []
         self.lock_wait_us = gateway.limits.lock_wait_us
         """How long a request waits for its locks; 0: no limit."""
         self.is_retry = age is not None
@@ -499,7 +506,7 @@ class Transaction(Reads, Upgrading):
         if not writes:
             return list(map(values.__getitem__, keys))
         if lock is Lock.UPDATE:
-            await self.lock([tie_of(key) for key in keys if key in writes])
+            await self.lock([existence_key_of(key) for key in keys if key in writes])
         return list(map(writes.get, keys, map(values.get, keys)))
 
     async def lock(self, keys: Sequence[bytes]) -> None:
@@ -546,12 +553,12 @@ class Transaction(Reads, Upgrading):
             lock = Lock.EXCLUSIVE
         elif lock is Lock.KEY_SHARE:
             if self.no_wound:
-                return await self._claim_ties(keys, since)
+                return await self._claim_existence_keys(keys, since)
             lock = Lock.SHARED
-        asked = list(dict.fromkeys(_with_ties(keys) if lock is Lock.UPDATE else keys))
+        asked = list(dict.fromkeys(_with_existence_keys(keys) if lock is Lock.UPDATE else keys))
         claims: dict[bytes, Claim] = {key: Claim.OWN for key in asked if key in self.writes}
         await self._claim([key for key in asked if key not in claims], _mode(lock), since, claims)
-        return [min(claims[key], claims.get(tie_of(key), Claim.OWN)) for key in keys]
+        return [min(claims[key], claims.get(existence_key_of(key), Claim.OWN)) for key in keys]
 
     async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
         """Lock and read the keys on which no running transaction has a conflicting lock."""
@@ -581,9 +588,9 @@ class Transaction(Reads, Upgrading):
         """Return those of the keys that are not known to be locked EXCLUSIVE."""
         return list(filterfalse(self._exclusive.__contains__, keys))
 
-    async def _claim_ties(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
+    async def _claim_existence_keys(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
         """Lock for FOR KEY SHARE. The rows stay unlocked, so a second read checks that they are unchanged."""
-        claims = await self.claim([tie_of(key) for key in keys], Lock.SHARED, since)
+        claims = await self.claim([existence_key_of(key) for key in keys], Lock.SHARED, since)
         then = await UnlockedRead(self._gateway, self, since).get(keys)
         now = await self.unlocked_view(at_once=True).get(keys)
         return [
@@ -600,7 +607,7 @@ class Transaction(Reads, Upgrading):
                 await self._claim(list(part), mode, since, claims)
                 continue
             claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
-            held = group_with_ties(key for key in part if key not in claims)
+            held = group_with_existence_keys(key for key in part if key not in claims)
             for group in held:
                 if response.newest > since and len(held) > 1:  # which of them has changed?
                     await self._claim(group, mode, since, claims)
@@ -647,7 +654,7 @@ class Transaction(Reads, Upgrading):
         if policy == api.BLOCK:
             skipped = tuple(key for key, value in zip(keys, response.values, strict=True) if value is None)
         held = list(filterfalse(set(skipped).__contains__, keys)) if skipped else keys
-        self._remember(descriptor, response.token, zip(without_ties(held), repeat(None)))
+        self._remember(descriptor, response.token, zip(without_existence_keys(held), repeat(None)))
         if response.waited and held:
             self.contended = held[0]
         if not held:  # the leaseholder has opened an entry for it all the same
@@ -662,7 +669,7 @@ class Transaction(Reads, Upgrading):
         """Lock keys page by page: one request for a whole bulk load would delay its leaseholder's heartbeats."""
         wanted = list(dict.fromkeys(keys))
         if lock is Lock.UPDATE:
-            wanted = _with_ties(wanted)
+            wanted = _with_existence_keys(wanted)
         locking = self._lock_page if len(wanted) <= GET_KEYS_MAX else self._lock_pages
         return locking(wanted, lock, values, self._sender.deadline_us())
 
@@ -685,7 +692,7 @@ class Transaction(Reads, Upgrading):
                 groups = [(d, list(keys)) for d, keys in await self.by_range(todo, deadline_us)]
             todo = []
             for descriptor, part in groups:
-                rows = without_ties(part) if lock is Lock.UPDATE else part
+                rows = without_existence_keys(part) if lock is Lock.UPDATE else part
                 briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.BLOCK
                 waits = BATCH_WAIT_US if briefly else self.lock_wait_us, self.no_wound, self._wait_policy
                 request = api.Get(
@@ -839,7 +846,7 @@ class Transaction(Reads, Upgrading):
                 ):
                     if mode == EXCLUSIVE:
                         keys = [key for key, _ in rows]
-                        await self.lock(_with_ties(keys) if lock is Lock.UPDATE else keys)
+                        await self.lock(_with_existence_keys(keys) if lock is Lock.UPDATE else keys)
                     yield rows
                 return
             if isinstance(response, api.Moved):
@@ -857,7 +864,7 @@ class Transaction(Reads, Upgrading):
                 left -= len(rows)
             if rows:
                 if lock is Lock.UPDATE:
-                    await self.lock([tie_of(key) for key, _ in rows])
+                    await self.lock([existence_key_of(key) for key, _ in rows])
                 yield rows
             if limit and left <= 0:
                 return
@@ -894,7 +901,7 @@ class Transaction(Reads, Upgrading):
         for span, page in zip(spans, pages, strict=False):
             self._remember_page(descriptor, page, page.covered(*span, reverse), request)
         if lock is Lock.UPDATE:
-            await self.lock([tie_of(key) for page in pages for key, _ in page.rows])
+            await self.lock([existence_key_of(key) for page in pages for key, _ in page.rows])
         return pages
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
@@ -903,7 +910,7 @@ class Transaction(Reads, Upgrading):
     def _may_scan_optimistically(self) -> bool:
         if self.is_retry or self.no_wound or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
             return False
-        return len(self.passed) < optimistic_scan.PAGES_MAX
+        return len(self.optimistic_pages) < optimistic_scan.PAGES_MAX
 
     def _remember_page(
         self, descriptor: RangeDescriptor, page: api.Rows, covered: KeyValue, request: api.Scan
@@ -912,11 +919,11 @@ class Transaction(Reads, Upgrading):
         self.follow(page.newest)
         if request.mode == EXCLUSIVE:  # they share the span's entry, and are lost only with it (K1)
             self._note([key for key, _ in page.rows], EXCLUSIVE)
-        if not page.passed:
+        if not page.is_optimistic:
             self._remember(descriptor, page.token, [covered])
             self._note([covered], SHARED)
             return
-        self.passed.append(
+        self.optimistic_pages.append(
             optimistic_scan.OptimisticPage(*covered, request.program, frozenset(key for key, _ in page.rows))
         )
         if page.rows:
@@ -926,7 +933,7 @@ class Transaction(Reads, Upgrading):
 
     async def validate_optimistic(self, at: Timestamp) -> None:
         """Raise `RetryError` if an optimistically scanned page has another matching row at this timestamp."""
-        for page in self.passed:
+        for page in self.optimistic_pages:
             if not await optimistic_scan.is_unchanged(self._sender, self.attempt, page, at):
                 raise self.dead("another transaction wrote a row that it would have chosen", page.start)
 
@@ -1044,7 +1051,7 @@ class Transaction(Reads, Upgrading):
             for _, token, spans in groups:
                 if not await self.validate(token, spans, Timestamp(0), deadline_us):
                     todo += [(start, end, token) for start, end in spans]
-        if self.passed:
+        if self.optimistic_pages:
             await self.validate_optimistic(self.unlocked_view().fix())
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
@@ -1101,18 +1108,20 @@ class Transaction(Reads, Upgrading):
             [self._sender.send(key, api.Release(self.meta, token, key), deadline_us) for key, token in held]
         )
 
-    async def bequeath(self) -> api.TxnMeta:
-        """Make the id of another attempt, and name it the heir wherever this one holds locks."""
+    async def transfer_locks(self) -> api.TxnMeta:
+        """Make the id of another attempt, and name it the successor wherever this one holds locks."""
         gateway = self._gateway
         deadline_us = self._sender.deadline_us()
         attempt = make_attempt_id(
             gateway.clock.now(), gateway.node, gateway.incarnation, gateway.next_counter()
         )
-        heir = replace(self.meta, attempt=attempt)
+        successor = replace(self.meta, attempt=attempt)
         todo = self.spans
         while todo:
             groups = await self.by_token(todo, deadline_us)
-            requests = [api.Bequeath(self.attempt, token, *_hull(spans), heir) for _, token, spans in groups]
+            requests = [
+                api.TransferLocks(self.attempt, token, *_hull(spans), successor) for _, token, spans in groups
+            ]
             answers = await gather([self._sender.send(one.start, one, deadline_us) for one in requests])
             todo = [
                 (start, end, token)
@@ -1120,16 +1129,17 @@ class Transaction(Reads, Upgrading):
                 if isinstance(answer, api.Moved)
                 for start, end in spans
             ]
-        return heir
+        return successor
 
-    def become(self, heir: api.TxnMeta) -> None:
-        """Go on as the heir, after this attempt was aborted. Tokens stay valid where the locks have passed to it."""
+    def become(self, successor: api.TxnMeta) -> None:
+        """Go on as the successor, after this attempt was aborted. Tokens stay valid where the locks have passed to
+        it."""
         self._gateway.unregister(self)
-        self.meta = heir
-        self.attempt = heir.attempt
+        self.meta = successor
+        self.attempt = successor.attempt
         self.sealed = False
         self._gateway.register(self)
-        self._tokens.clear()  # an entry without locks has no heir
+        self._tokens.clear()  # an entry without locks has no successor
 
     async def _release_unanswered(self, deadline_us: int) -> None:
         for key in self._unanswered:
@@ -1138,7 +1148,7 @@ class Transaction(Reads, Upgrading):
     async def commit(self) -> Timestamp:
         """Commit; c, or 0 if nothing was written. Errors as `txndb.txn.api.Txn.commit`."""
         self._check_not_wounded()
-        if not (self.spans or self.writes or self.passed or self.absent):
+        if not (self.spans or self.writes or self.optimistic_pages or self.absent):
             if (
                 self._gateway.clock.latest() > self.not_after
             ):  # the catalog objects that it bound may have changed since (D1)

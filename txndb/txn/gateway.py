@@ -42,7 +42,7 @@ class Attempt(Protocol):
     """The key by which that request was routed."""
     is_batch: bool
     over: bool
-    passed: list[OptimisticPage]
+    optimistic_pages: list[OptimisticPage]
     """The pages that it has read without a lock on the span."""
     sealed: bool
     """Whether a request was sent that may commit it: the 1PC, the decision, or a prepare of a parallel commit."""
@@ -72,11 +72,11 @@ class Attempt(Protocol):
     async def check_absent(self, keys: list[bytes]) -> None:
         """Lock keys EXCLUSIVE, and raise `KeyExistsError` if one has a stored value."""
 
-    async def bequeath(self) -> api.TxnMeta:
-        """Make the id of another attempt, and name it the heir wherever this one holds locks."""
+    async def transfer_locks(self) -> api.TxnMeta:
+        """Make the id of another attempt, and name it the successor wherever this one holds locks."""
 
-    def become(self, heir: api.TxnMeta) -> None:
-        """Go on as the heir, after this attempt was aborted."""
+    def become(self, successor: api.TxnMeta) -> None:
+        """Go on as the successor, after this attempt was aborted."""
 
     async def rollback(self) -> None:
         """Drop the attempt and its locks."""

@@ -112,9 +112,9 @@ def test_choices_come_to_an_end(seed):
             voters[:] = [n for n in voters if n.node != change.remove] + [
                 n for n in nodes if n.node == change.add
             ]
-        elif heir := choose_leader(voters[0], voters[1:], Zone(), load, balance=True):
-            voters.sort(key=lambda node: node is not heir)
-        return bool(change or heir)
+        elif successor := choose_leader(voters[0], voters[1:], Zone(), load, balance=True):
+            voters.sort(key=lambda node: node is not successor)
+        return bool(change or successor)
 
     assert any(not sum(step(*one) for one in ranges) for _ in range(30))
     assert all(len({node.locality for node in voters}) == len(voters) == 3 for voters, _ in ranges)

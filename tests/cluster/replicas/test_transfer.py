@@ -78,18 +78,18 @@ def test_a_handover_is_of_no_use_in_a_later_term(world: LeaseWorld) -> None:
     user = world.connect(number % NODES + 1)
     world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1")
     target = number % NODES + 1
-    heir = world.node(target).store.slots[replica.range_id].replica
+    successor = world.node(target).store.slots[replica.range_id].replica
     seen: list[int] = []
-    step = heir.step
+    step = successor.step
 
     def late(message: object) -> None:
         """TimeoutNow is heard, but the hand-over is one for the term before."""
         step(message)  # type: ignore[arg-type]
-        if heir.handover is not None:
-            seen.append(heir.handover.term)
-            heir.handover.term -= 1  # of a term that is over
+        if successor.handover is not None:
+            seen.append(successor.handover.term)
+            successor.handover.term -= 1  # of a term that is over
 
-    heir.step = late  # type: ignore[method-assign]
+    successor.step = late  # type: ignore[method-assign]
     _transfer(world)
     assert seen
     with pytest.raises(RetryError):

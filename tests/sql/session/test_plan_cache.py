@@ -52,7 +52,7 @@ CHANGES = [
     ("SELECT v FROM t", "REVOKE USAGE ON SCHEMA public FROM PUBLIC", "42P01"),
     ("SELECT v FROM t", "CREATE TABLE early.t (v int)", "42501"),
     ("SELECT v FROM t", "TRUNCATE t", []),
-    ("SELECT v FROM t", "CREATE TABLE heir () INHERITS (t); INSERT INTO heir VALUES (5, 50)", [10, 50]),
+    ("SELECT v FROM t", "CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (5, 50)", [10, 50]),
     ("SELECT k FROM hidden", "ALTER POLICY one ON hidden USING (k = 2)", [2]),
     ("SELECT k FROM hidden", "ALTER ROLE ann BYPASSRLS", [1, 2]),
     ("SELECT k FROM hidden", "ALTER ROLE ann SUPERUSER", [1, 2]),
@@ -181,11 +181,11 @@ def test_a_locking_plan_follows_the_foreign_keys_of_other_tables(monkeypatch):
         await _must(root, "CREATE TABLE child (k int REFERENCES parent, u int)")
         await _must(root, "SELECT k FROM parent FOR UPDATE")
         await _must(root, "ALTER TABLE child ADD FOREIGN KEY (u) REFERENCES parent (u)")
-        _count_calls(monkeypatch, locking_scan, "referenced_ties", calls)
+        _count_calls(monkeypatch, locking_scan, "referenced_existence_keys", calls)
         await _must(root, "SELECT k FROM parent FOR UPDATE")
 
     run_async(run())
-    assert calls == ["referenced_ties"]
+    assert calls == ["referenced_existence_keys"]
 
 
 def test_codecs_of_dropped_tables_do_not_pile_up():

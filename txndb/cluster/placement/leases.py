@@ -36,24 +36,26 @@ def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, No
         if kind in content or here.is_changing or not holder.may_change():
             continue
         others = [one for one in here.nodes() if one != me.node]
-        heir = choose_leader(me, views_of(others, views), zone, load, balance=balance)
-        if heir is None:
+        successor = choose_leader(me, views_of(others, views), zone, load, balance=balance)
+        if successor is None:
             content.add(kind)
-        elif (not me.takes or not holder.has_long_transaction()) and _hand_over(node, replica, heir.node):
-            me.leases, heir.leases = me.leases - 1, heir.leases + 1
-            me.load, heir.load = me.load - load, heir.load + load
+        elif (not me.takes or not holder.has_long_transaction()) and _hand_over(
+            node, replica, successor.node
+        ):
+            me.leases, successor.leases = me.leases - 1, successor.leases + 1
+            me.load, successor.load = me.load - load, successor.load + load
             moved += 1
             if moved >= TRANSFERS_MAX:
                 return
 
 
-def _hand_over(node: NodeRole, replica: Replica, heir: NodeId) -> bool:
+def _hand_over(node: NodeRole, replica: Replica, successor: NodeId) -> bool:
     """Transfer a lease, but only to a replica that has caught up: writes would stall until it has."""
     assert replica.state is not None
     here = replica.state.descriptor
-    target = here.replica_on(heir)
+    target = here.replica_on(successor)
     if target is not None and replica.raft.has_caught_up(target):
         with suppress(UnavailableError):
-            node.store.handle(here.range_id, api.TransferLease(here.start, heir), None)
+            node.store.handle(here.range_id, api.TransferLease(here.start, successor), None)
             return True
     return False

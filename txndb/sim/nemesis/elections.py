@@ -97,15 +97,15 @@ async def lost_handover(scene: Scene) -> None:
     found = await _next_transferee(scene)
     if found is None:
         return
-    heir, range_id, term = found
-    silent = _from(scene, heir)
-    scene.note(f"n{heir.machine} inherits range {range_id} for term {term}, unheard")
+    successor, range_id, term = found
+    silent = _from(scene, successor)
+    scene.note(f"n{successor.machine} inherits range {range_id} for term {term}, unheard")
     scene.network.block(silent)
     try:
         term -= 1
         for _ in range(_REIGNS_MAX):
             between = await _next_leader(scene, range_id, term)
-            if between is None or between[0] is heir:
+            if between is None or between[0] is successor:
                 return
             host, term = between
             scene.network.unblock(silent)

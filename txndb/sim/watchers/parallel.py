@@ -26,13 +26,13 @@ class Observed:
 
     def __init__(self, gateway: int) -> None:
         self.gateway = gateway
-        self.listed: list[bytes] = []
+        self.listed_keys: list[bytes] = []
         self.bounds: dict[bytes, Timestamp] = {}
         """The keys that have been prepared. Each has the bound of its first prepare."""
         self.decided = self.aborted = False
 
     def is_prepared(self) -> bool:
-        return bool(self.listed) and all(key in self.bounds for key in self.listed)
+        return bool(self.listed_keys) and all(key in self.bounds for key in self.listed_keys)
 
 
 class ParallelCommits:
@@ -77,7 +77,7 @@ class ParallelCommits:
             seen = self._attempts.get(attempt)
             if seen is None or seen.decided:
                 continue
-            seen.listed = seen.listed or record.listed
+            seen.listed_keys = seen.listed_keys or record.listed_keys
             for key, _ in record.writes:
                 seen.bounds.setdefault(key, record.bound)
             if attempt not in state.prepares and state.descriptor.contains(record.anchor):

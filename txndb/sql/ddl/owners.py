@@ -29,18 +29,18 @@ def store_acls(c: DdlContext, changed: list[Owned]) -> None:
             c.apply([replace(c.database, public_owner_id=one.owner_id, public_acl=one.acl)])
 
 
-def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
+def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
     """Change an object's owner. The new owner must be a role that could have created the object."""
     may = c.acl_checker
     found = as_in(c.catalog, c.info.database_id, found)
     may.must_own(found)
-    if found.owner_id == heir.id:
+    if found.owner_id == new_owner.id:
         return
-    may.must_be_member(heir)
+    may.must_be_member(new_owner)
     if isinstance(found, SchemaDesc):
         may.must_have(c.database, CREATE)
     elif not isinstance(found, DatabaseDesc):
-        must_create_in(c, found.schema_id, heir.id)
+        must_create_in(c, found.schema_id, new_owner.id)
     elif not may.has_attribute("createdb"):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to change owner of database")
     if isinstance(found, SequenceDesc) and found.owner_table_id:
@@ -48,7 +48,7 @@ def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f'cannot change owner of sequence "{found.name}"', detail=detail
         )
-    store_acls(c, [with_owner(found, heir.id)])
+    store_acls(c, [with_owner(found, new_owner.id)])
 
 
 def propagate_owners(c: DdlContext, before: Catalog) -> None:

@@ -1,17 +1,18 @@
 """The checks and actions of foreign keys.
 
-A transaction that adds a child takes a shared lock on the *tie* of the parent's key (`lockitems.tie_of`), and then
-reads the parent without a lock: the parent may change, but it cannot disappear. At SERIALIZABLE a missing parent is a
-read like any other (rule K8), so its key is locked and read again. A transaction that deletes a parent or changes its
-key locks the tie exclusively. It then searches for children, through an index that begins with the foreign key's
-columns or in the whole table. The searched span stays locked.
+A transaction that adds a child takes a shared lock on the *existence key* of the parent's key
+(`lockitems.existence_key_of`), and then reads the parent without a lock: the parent may change, but it cannot
+disappear. At SERIALIZABLE a missing parent is a read like any other (rule K8), so its key is locked and read again. A
+transaction that deletes a parent or changes its key locks the existence key exclusively. It then searches for children,
+through an index that begins with the foreign key's columns or in the whole table. The searched span stays locked.
 
 Invariants:
 1. Values are compared as keys: both sides are encoded as the parent's index encodes them.
 2. An action writes through `RowWriter`, so its writes get their own checks and actions.
-3. A transaction that has switched the foreign key off still locks the ties, because the reads of others rely on that.
+3. A transaction that has switched the foreign key off still locks the existence keys, because the reads of others rely
+   on that.
 4. Until a foreign key is committed, its checks lock the parent's key itself. Other transactions do not know the
-   constraint yet, and so may remove the key without locking its tie (rule D11).
+   constraint yet, and so may remove the key without locking its existence key (rule D11).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ import msgspec
 
 from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, LockTimeoutError, SqlError, sql_error
-from txndb.ranges.lockitems import tie_of
+from txndb.ranges.lockitems import existence_key_of
 from txndb.sql import types
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import (
@@ -138,7 +139,8 @@ class Reference:
         return self._encode(converted)
 
     def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> StoredKey:
-        """Return where the parent row of a key is stored. A partitioned parent has the ties, but not the rows."""
+        """Return where the parent row of a key is stored. A partitioned parent has the existence keys, but not the
+        rows."""
         table = self.parent.table
         own = StoredKey(self.parent, self.key, key)
         if not table.strategy:
@@ -204,7 +206,8 @@ class Reference:
     # --- the parent's side
 
     async def lock_removed_keys(self, old: Rows, new: Rows, x: ExecContext) -> tuple[Gone, dict[bytes, Row]]:
-        """Lock the ties of the keys that parent rows have lost. Return these keys, and the updated row of each."""
+        """Lock the existence keys of the keys that parent rows have lost. Return these keys, and the updated row of
+        each."""
         gone: Gone = {}
         successor: dict[bytes, Row] = {}
         columns = self.key.columns
@@ -218,11 +221,11 @@ class Reference:
                         continue
                     successor[key] = new[i]
                 gone[key] = old[i]
-        if ties := [tie_of(key) for key in gone]:
-            await txn_of(x).lock(ties)
-        # The next transaction to lock a deleted tie reads no earlier, even with wrong clocks (T5).
-        for tie in ties:
-            txn_of(x).delete(tie)
+        if existence_keys := [existence_key_of(key) for key in gone]:
+            await txn_of(x).lock(existence_keys)
+        # The next transaction to lock a deleted existence key reads no earlier, even with wrong clocks (T5).
+        for existence_key in existence_keys:
+            txn_of(x).delete(existence_key)
         return gone, successor
 
     async def parents_changed(self, old: Rows, new: Rows, x: ExecContext) -> None:
@@ -527,8 +530,8 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
 
 
 async def _read_parents(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
-    """Read the parent rows, and lock their ties so that they exist until the transaction ends."""
-    await txn.get([tie_of(key) for key in keys], Lock.SHARED)
+    """Read the parent rows, and lock their existence keys so that they exist until the transaction ends."""
+    await txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
     now = txn.unlocked_view()
     found = await now.get(places)
     if now.timestamp is not None:
@@ -582,11 +585,12 @@ async def check_children(
         _, number, row = min(missing, key=lambda place: place[:2])
         raise references[number].missing(row)
     if locks_keys and catalog is None:
-        # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's tie.
-        ties = []
+        # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's
+        # existence key.
+        existence_keys = []
         for (key, (_, number, row)), entry in zip(wanted.items(), found, strict=True):
             table, index, _ = references[number].place_of(key, row, x.catalog, of_child=True)
             if entry is not None and not index.primary:
-                ties.append(tie_of(table.row_key(index, entry)))
+                existence_keys.append(existence_key_of(table.row_key(index, entry)))
             await x.yield_to_loop(1)
-        await txn.get(ties, Lock.SHARED)
+        await txn.get(existence_keys, Lock.SHARED)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from txndb.errors import InternalError
 from txndb.ids import Timestamp
-from txndb.ranges.lockitems import tie_of
+from txndb.ranges.lockitems import existence_key_of
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
@@ -36,15 +36,16 @@ class StatementView:
         self.snapshot = txn.unlocked_view(at_once=True)
         self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
         """The keys and values that were read with a lock, while `choose` runs."""
-        self.wanted_ties: list[bytes] = []
-        """The ties of referenced keys that `choose` locks after their rows, whose holders may still need them."""
+        self.wanted_existence_keys: list[bytes] = []
+        """The existence keys of referenced keys that `choose` locks after their rows, whose holders may still need
+        them."""
         self._held: dict[Lock, set[bytes]] = {}
         """The keys that the statement has locked, also before it restarted."""
 
     def restart(self) -> None:
         """Move to a snapshot that has the newest version of every locked row."""
         self.snapshot = self.txn.unlocked_view(at_once=True)
-        self.wanted_ties = []
+        self.wanted_existence_keys = []
 
     @contextmanager
     def hiding_writes(self) -> Iterator[None]:
@@ -125,16 +126,16 @@ class StatementView:
                 held.update(keys)
         if not is_unchanged or txn.newest_locked > (self.snapshot.timestamp or 0):
             raise RestartStatementError
-        if self.wanted_ties and outer is None:
-            await txn.lock(self.wanted_ties)
-            self.wanted_ties = []
+        if self.wanted_existence_keys and outer is None:
+            await txn.lock(self.wanted_existence_keys)
+            self.wanted_existence_keys = []
         return rows
 
     async def _locked(self, keys: list[bytes], lock: Lock) -> list[bytes | None]:
         """Lock rows, and return their newest values."""
         if lock is not Lock.KEY_SHARE:
             return await self.txn.get(keys, lock)
-        await self.txn.get([tie_of(key) for key in keys], Lock.SHARED)
+        await self.txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
         return await self.txn.unlocked_view(at_once=True).get(keys)
 
 

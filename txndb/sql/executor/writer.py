@@ -22,7 +22,7 @@ from typing import Any
 
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
-from txndb.ranges.lockitems import tie_of
+from txndb.ranges.lockitems import existence_key_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
@@ -326,7 +326,7 @@ class RowWriter:
         txn = txn_of(x)
         rows = await read_index_values(self.codec, txn, rows)
         async for piece in in_turns(len(rows)):
-            keys = [tie_of(self.codec.key_of(rows[i])) for i in piece]
+            keys = [existence_key_of(self.codec.key_of(rows[i])) for i in piece]
             for index in self.unique:
                 keys += [index.unique_key(rows[i]) for i in piece if index.is_alone(rows[i])]
             await txn.lock(keys)
@@ -510,9 +510,9 @@ async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved:
                     wanted = key if index.is_alone(after) else None
                     steps.append((had, wanted, i, index))
     # As in PostgreSQL, a change of any key that a foreign key could refer to conflicts with FOR KEY SHARE.
-    ties = [tie_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0]
+    existence_keys = [existence_key_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0]
     freed = [had for had, _, i, index in steps if not index.primary and index.is_alone(old[i])]
-    await txn.lock(ties + freed)
+    await txn.lock(existence_keys + freed)
     keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
     if not keys:
         return

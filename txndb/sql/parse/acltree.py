@@ -75,10 +75,10 @@ class DefaultPrivileges(ast.Statement, frozen=True, eq=False):
 
 
 class ChangeOwned(ast.Statement, frozen=True, eq=False):
-    """REASSIGN OWNED to the role `heir`, or DROP OWNED if `heir` is None."""
+    """REASSIGN OWNED to the role `new_owner`, or DROP OWNED if `new_owner` is None."""
 
     roles: tuple[str, ...]
-    heir: str | None
+    new_owner: str | None
     cascade: bool = False
 
 

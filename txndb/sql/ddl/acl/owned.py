@@ -49,9 +49,9 @@ def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
 async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
     c.needs("changes of privileges", node.pos)
     ids = {find_role(c, name).id for name in node.roles}
-    heir = None if node.heir is None else find_role(c, node.heir)
-    verb = "drop" if heir is None else "reassign"
-    if not all(map(c.acl_checker.acts_for, ids if heir is None else {*ids, heir.id})):
+    new_owner = None if node.new_owner is None else find_role(c, node.new_owner)
+    verb = "drop" if new_owner is None else "reassign"
+    if not all(map(c.acl_checker.acts_for, ids if new_owner is None else {*ids, new_owner.id})):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied to {verb} objects")
     if ids & {ROOT_ROLE_ID, *BUILT_IN_ROLES}:
         raise sql_error(
@@ -61,9 +61,9 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
     own = [
         one for one in _dependents(c, ids) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)
     ]
-    if heir is not None:
+    if new_owner is not None:
         for found in own:
-            hand_over(c, found, heir)
+            hand_over(c, found, new_owner)
         return "REASSIGN OWNED"
     store_acls(c, [with_owner(one, DATABASE_OWNER_ID) for one in own if one.id == PUBLIC_SCHEMA_ID])
     await drop_objects(

@@ -21,7 +21,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
-from txndb.sql.executor.operators.locking_scan import referenced_ties, row_is_locked
+from txndb.sql.executor.operators.locking_scan import referenced_existence_keys, row_is_locked
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
 from txndb.sql.executor.table import table_codec
 from txndb.sql.plan.logical import LockTarget
@@ -48,9 +48,13 @@ class LockedTable:
         claims = await txn.claim(keys, self.lock, since)
         if self.lock is Lock.UPDATE:
             for at, row in enumerate(rows):
-                if claims[at] is Claim.OWN and (ties := referenced_ties(catalog, self._table(catalog, row))):
+                if claims[at] is Claim.OWN and (
+                    existence_keys := referenced_existence_keys(catalog, self._table(catalog, row))
+                ):
                     (value,) = await txn.get([keys[at]], self.lock)
-                    claims[at] = min([Claim.OWN, *await txn.claim(ties([value]), Lock.EXCLUSIVE, since)])
+                    claims[at] = min(
+                        [Claim.OWN, *await txn.claim(existence_keys([value]), Lock.EXCLUSIVE, since)]
+                    )
         if self.nowait and Claim.TAKEN in claims:
             raise row_is_locked(self.table)
         return claims

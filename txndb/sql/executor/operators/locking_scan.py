@@ -1,13 +1,14 @@
 """How the scan of a table that a locking clause names reads and locks its rows.
 
-| clause | locks the row | locks its ties (`lockitems.tie_of`) |
+| clause | locks the row | locks its existence keys (`lockitems.existence_key_of`) |
 |---|---|---|
 | FOR KEY SHARE | shared at SERIALIZABLE, as any read does | the primary key's shared, at READ COMMITTED |
 | FOR SHARE | shared | |
 | FOR NO KEY UPDATE, and UPDATE | exclusively | |
 | FOR UPDATE, DELETE, and an UPDATE that changes a key | exclusively | exclusively |
 
-The transaction knows the tie of a row's primary key. This module adds those of other keys that foreign keys refer to.
+The transaction knows the existence key of a row's primary key. This module adds those of other keys that foreign keys
+refer to.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from txndb.errors import InternalError, LockTimeoutError
-from txndb.ranges.lockitems import tie_of
+from txndb.ranges.lockitems import existence_key_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
@@ -29,8 +30,8 @@ from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn
 from txndb.txn.multispan import one_by_one
 
-TiesOf = Callable[[Sequence[bytes | None]], list[bytes]]
-"""A function that returns the ties of stored rows."""
+ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]
+"""A function that returns the existence keys of stored rows."""
 
 
 def row_is_locked(table: TableDesc) -> LockTimeoutError:
@@ -38,8 +39,9 @@ def row_is_locked(table: TableDesc) -> LockTimeoutError:
     return LockTimeoutError(f'could not obtain lock on row in relation "{table.name}"')
 
 
-def referenced_ties(catalog: Catalog, table: TableDesc) -> TiesOf | None:
-    """The ties that children of this table's rows lock, other than the primary key's. None if there are none."""
+def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKeysOf | None:
+    """The existence keys that children of this table's rows lock, other than the primary key's. None if there are
+    none."""
     keys: list[tuple[IndexCodec, Callable[[Row], Row]]] = []
     above = table
     while True:
@@ -59,16 +61,16 @@ def referenced_ties(catalog: Catalog, table: TableDesc) -> TiesOf | None:
         (above,) = parents_of(catalog, above)
     decode = table_codec(catalog, table).decode
 
-    def ties(values: Sequence[bytes | None]) -> list[bytes]:
+    def existence_keys(values: Sequence[bytes | None]) -> list[bytes]:
         rows = [decode(value) for value in values if value is not None]
         return [
-            tie_of(index.unique_key(row))
+            existence_key_of(index.unique_key(row))
             for index, reshape in keys
             for row in map(reshape, rows)
             if None not in [row[position] for position in index.columns]
         ]
 
-    return ties if keys else None
+    return existence_keys if keys else None
 
 
 class ScanLocking:
@@ -77,12 +79,16 @@ class ScanLocking:
     def __init__(self, catalog: Catalog, scan: IndexScan) -> None:
         self.table = scan.table
         self.policy = scan.wait_policy
-        self.ties = referenced_ties(catalog.tracking(None), scan.table) if scan.lock is Lock.UPDATE else None
+        self.existence_keys = (
+            referenced_existence_keys(catalog.tracking(None), scan.table)
+            if scan.lock is Lock.UPDATE
+            else None
+        )
 
     @property
     def is_needed(self) -> bool:
         """Whether the scan needs a view other than the statement's."""
-        return self.policy != "BLOCK" or self.ties is not None
+        return self.policy != "BLOCK" or self.existence_keys is not None
 
     def context(self, x: ExecContext) -> ExecContext:
         """The statement's context with the view for this scan."""
@@ -105,7 +111,8 @@ class LockingScan(Operator):
 
 
 class _LockingView:
-    """A `ReadView` that applies NOWAIT to another one, and locks the referenced ties of the rows that it locks."""
+    """A `ReadView` that applies NOWAIT to another one, and locks the referenced existence keys of the rows that it
+    locks."""
 
     def __init__(self, locking: ScanLocking, below: ReadView, txn: Txn) -> None:
         self._locking = locking
@@ -125,18 +132,18 @@ class _LockingView:
         except LockTimeoutError:
             raise row_is_locked(self._locking.table) from None
 
-    async def _lock_ties(self, ties: list[bytes]) -> None:
+    async def _lock_existence_keys(self, existence_keys: list[bytes]) -> None:
         read_committed = read_committed_view(self._below)
         if read_committed is None:
-            await self._txn.lock(ties)
+            await self._txn.lock(existence_keys)
         else:
-            read_committed.wanted_ties += ties
+            read_committed.wanted_existence_keys += existence_keys
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         with self._wait_policy():
             values = await self._below.get(keys, lock)
-            if lock and self._locking.ties is not None:
-                await self._lock_ties(self._locking.ties(values))
+            if lock and self._locking.existence_keys is not None:
+                await self._lock_existence_keys(self._locking.existence_keys(values))
         return values
 
     async def scan(
@@ -155,8 +162,10 @@ class _LockingView:
                 page = await anext(pages, None)
                 if page is None:
                     return
-                if lock and self._locking.ties is not None:
-                    await self._lock_ties(self._locking.ties([value for _, value in page]))
+                if lock and self._locking.existence_keys is not None:
+                    await self._lock_existence_keys(
+                        self._locking.existence_keys([value for _, value in page])
+                    )
             yield page
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:

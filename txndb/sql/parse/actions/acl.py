@@ -62,8 +62,8 @@ role_password = NodeBuilder(RoleOption, "value", name="password")
 role_limit = NodeBuilder(RoleOption, "value", name="connection_limit")
 role_valid = NodeBuilder(RoleOption, "value", name="valid_until")
 drop_role = NodeBuilder(DropRole, "_noun if_exists names", if_exists=False)
-drop_owned = NodeBuilder(ChangeOwned, "roles cascade", heir=None)
-reassign_owned = NodeBuilder(ChangeOwned, "roles heir")
+drop_owned = NodeBuilder(ChangeOwned, "roles cascade", new_owner=None)
+reassign_owned = NodeBuilder(ChangeOwned, "roles new_owner")
 reset_authorization = NodeBuilder(ast.ResetParameter, name="session_authorization")
 
 

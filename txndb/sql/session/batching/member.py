@@ -12,7 +12,7 @@ from types import coroutine
 from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError
-from txndb.ranges.lockitems import tie_of
+from txndb.ranges.lockitems import existence_key_of
 from txndb.sql.bridge import CannotWaitError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.leases import Age
@@ -157,7 +157,9 @@ class Member:
             raise MustRunAloneError
         if lock >= Lock.EXCLUSIVE:
             self.mode = Lock.EXCLUSIVE
-            self.wanted = keys if lock is Lock.EXCLUSIVE else [k for key in keys for k in (key, tie_of(key))]
+            self.wanted = (
+                keys if lock is Lock.EXCLUSIVE else [k for key in keys for k in (key, existence_key_of(key))]
+            )
         else:
             self.wanted = keys
             self.mode = Lock.SHARED
