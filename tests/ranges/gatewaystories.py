@@ -79,7 +79,7 @@ class Snapshot(Transaction):
             if isinstance(response, api.Values):
                 self.remember(part, response.values)
                 todo = [key for key in todo if key not in part]
-        self.told = api.Outcome(api.COMMITTED, at, [])
+        self.told = api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
 
 
 class Writer(Transaction):
@@ -107,12 +107,12 @@ class Writer(Transaction):
             if outcome is None:
                 outcome = yield from self._two_phases()
         except Lost:
-            outcome = api.Outcome(api.ABORTED, Timestamp(0), [])
+            outcome = api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
             if self.asked:
                 outcome = yield from ask_outcome(self.txn.attempt, self.anchor)
         self.told = outcome
         done = (outcome.start, outcome.end)
-        if outcome.status == api.COMMITTED:
+        if outcome.status == api.OutcomeStatus.COMMITTED:
             yield from finish(self.txn.attempt, self.anchor, outcome.at, self.prepared, done)
         else:
             yield from resolve(self.txn.attempt, Timestamp(0), self.asked, done)
@@ -231,7 +231,7 @@ class Writer(Transaction):
                 at = max(at, response.bound)
                 self.prepared.append((part[0], part[-1]))
                 todo = todo[len(part) :]
-            elif isinstance(response, api.Outcome) and response.status == api.COMMITTED:
+            elif isinstance(response, api.Outcome) and response.status == api.OutcomeStatus.COMMITTED:
                 return response  # in one phase, by a message that came again after its answer
             else:
                 must_ask_again(response)
@@ -306,7 +306,7 @@ def finish(
 def recover(attempt: AttemptId, anchor: bytes, own: SpanPair) -> Story[None]:
     """M7: end what a dead gateway left prepared, seen from the participant that holds `own`."""
     outcome = yield from ask_outcome(attempt, anchor)
-    if outcome.status == api.COMMITTED:
+    if outcome.status == api.OutcomeStatus.COMMITTED:
         yield from finish(attempt, anchor, outcome.at, unflatten(outcome.participants) or [own])
     else:
         yield from resolve(attempt, Timestamp(0), [own])

@@ -130,7 +130,7 @@ class LeaseholderWorld(RangeScript):
     def count_committed(self) -> int:
         """How many read-write transactions were told that they committed."""
         told = [each.told for each in self.begun if each.writes and each.told is not None]
-        return sum(outcome.status == api.COMMITTED for outcome in told)
+        return sum(outcome.status == api.OutcomeStatus.COMMITTED for outcome in told)
 
     def tell(self) -> str:
         """The last that happened."""

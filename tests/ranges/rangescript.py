@@ -64,7 +64,11 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
 START_US = 1_000_000_000
-STATUS = {api.COMMITTED: "committed", api.ABORTED: "aborted", api.UNKNOWN_TOO_OLD: "too old: unknown"}
+STATUS = {
+    api.OutcomeStatus.COMMITTED: "committed",
+    api.OutcomeStatus.ABORTED: "aborted",
+    api.OutcomeStatus.UNKNOWN_TOO_OLD: "too old: unknown",
+}
 
 
 class VirtualTime:

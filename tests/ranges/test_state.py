@@ -14,7 +14,7 @@ from txndb.errors import InternalError
 from txndb.ids import AttemptId, NodeId, RangeId, Timestamp, make_attempt_id
 from txndb.raft.types import KIND_CONFIG, KIND_NORMAL, Config, Entry
 from txndb.ranges import keys
-from txndb.ranges.api import ABORTED, COMMITTED, TxnMeta
+from txndb.ranges.api import OutcomeStatus, TxnMeta
 from txndb.ranges.command import (
     AbortCommand,
     Command,
@@ -228,10 +228,10 @@ def test_M7_the_first_of_abort_and_decision_stands() -> None:
     decide = DecideCommand(TERM, 1, attempt(1), Timestamp(9), b"b", [b"b", b"b"])
     state = load(newborn())
     assert apply(state, [entry(0, prepare), entry(1, abort), entry(2, decide)])[2] is Verdict.OUTCOME_EXISTS
-    assert outcomes(state, 1, b"b") == ABORTED and mvcc.get(state.engine, b"b") == (None, 0)
+    assert outcomes(state, 1, b"b") == OutcomeStatus.ABORTED and mvcc.get(state.engine, b"b") == (None, 0)
     other = load(newborn())
     assert apply(other, [entry(0, prepare), entry(1, decide), entry(2, abort)])[2] is Verdict.OUTCOME_EXISTS
-    assert outcomes(other, 1, b"b") == COMMITTED and mvcc.get(other.engine, b"b") == (b"1", 9)
+    assert outcomes(other, 1, b"b") == OutcomeStatus.COMMITTED and mvcc.get(other.engine, b"b") == (b"1", 9)
 
 
 def test_M6_a_late_command_of_an_attempt_whose_outcome_was_collected_does_nothing() -> None:
@@ -251,7 +251,7 @@ def test_M7_the_outcome_of_an_old_attempt_stays_while_it_may_be_asked_for() -> N
     commit = OnePhaseCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [(b"b", b"1")])
     state = load(newborn())
     apply(state, [entry(0, commit), entry(1, OutcomeGcCommand(TERM, 1, Timestamp(9), b"a", b"z", 10))])
-    assert outcomes(state, 3, b"b") == COMMITTED
+    assert outcomes(state, 3, b"b") == OutcomeStatus.COMMITTED
     apply(state, [entry(2, OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10))])
     assert outcomes(state, 3, b"b") == 0
 
@@ -263,7 +263,7 @@ def test_M5_an_unresolved_decision_is_not_collected() -> None:
     forget = ForgetCommand(TERM, 1, attempt(3), b"b")
     state = load(newborn())
     apply(state, [entry(0, prepare), entry(1, decide), entry(2, collect)])
-    assert outcomes(state, 3, b"b") == COMMITTED
+    assert outcomes(state, 3, b"b") == OutcomeStatus.COMMITTED
     apply(state, [entry(3, forget), entry(4, collect)])
     assert outcomes(state, 3, b"b") == 0
 
@@ -290,7 +290,7 @@ def test_R1_a_split_divides_the_records_by_key() -> None:
     assert right.prepares[attempt(1)].bound == 5 and right.prepares[attempt(1)].anchor == b"p"
     assert right.max_applied_ts == state.max_applied_ts == 30
     assert right.outcome_gc_ts == 1 and right.gc_threshold == 2
-    assert outcomes(right, 4, b"q") == COMMITTED
+    assert outcomes(right, 4, b"q") == OutcomeStatus.COMMITTED
     assert right.descriptor.generation == state.descriptor.generation == 2
     assert engine.get(keys.applied_key(RangeId(2))) is not None
 

@@ -159,7 +159,7 @@ class Leaseholders:
             case api.SnapshotScan():
                 return api.Rows(b"", [], Timestamp(0), b"")
             case api.OnePhase():
-                return api.Outcome(api.COMMITTED, request.candidate, [])
+                return api.Outcome(api.OutcomeStatus.COMMITTED, request.candidate, [])
             case api.Prepare():
                 return api.Prepared(UNBOUNDED if request.staged else request.candidate)
             case api.FixBound():
@@ -169,9 +169,11 @@ class Leaseholders:
             case api.Ingest():
                 return api.Prepared(Timestamp(1))
             case api.Decide():
-                return api.Outcome(api.COMMITTED, request.at, request.participants, here.start, here.end)
+                return api.Outcome(
+                    api.OutcomeStatus.COMMITTED, request.at, request.participants, here.start, here.end
+                )
             case api.Recover():
-                return api.Outcome(api.ABORTED, Timestamp(0), [])
+                return api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
             case api.Resolve():
                 return api.Resolved(here.start, here.end)
         return api.Ok()

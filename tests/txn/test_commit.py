@@ -16,7 +16,7 @@ from txndb.versions import Since
 
 FULL = api.Refused("53100", "the node's disk is full")
 WOUNDED = api.Wounded("its locks were lost")
-TOO_OLD = api.Outcome(api.UNKNOWN_TOO_OLD, Timestamp(0), [])
+TOO_OLD = api.Outcome(api.OutcomeStatus.UNKNOWN_TOO_OLD, Timestamp(0), [])
 
 
 async def write(gateway: FakeGateway, *keys: bytes) -> coordinator.Transaction:
@@ -48,7 +48,7 @@ def test_R5_every_part_a_prepare_was_sent_for_is_dropped_when_the_commit_is_give
     assert log[log.index("Recover r1") :] == ["Recover r1", "Resolve r1 b", "Resolve r2 p"]
 
 
-@pytest.mark.parametrize("status", [api.COMMITTED, api.UNKNOWN_TOO_OLD])
+@pytest.mark.parametrize("status", [api.OutcomeStatus.COMMITTED, api.OutcomeStatus.UNKNOWN_TOO_OLD])
 def test_M7_what_the_anchor_does_not_call_aborted_is_not_dropped(status: int) -> None:
     """Dropping the prepared writes of an attempt with another outcome would lose them."""
 
@@ -83,7 +83,7 @@ def test_M7_a_prepare_learns_that_the_attempt_is_committed() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"c")
         gateway.holders.script(api.OnePhase, 1, api.Moved([]))
-        gateway.holders.script(api.Prepare, 1, api.Outcome(api.COMMITTED, at(5), []))
+        gateway.holders.script(api.Prepare, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(5), []))
         assert await txn.commit() == at(5)
 
     assert run(story).holders.log == ["Get r1 b,c", "OnePhase r1 b,c", "Prepare r1 b,c"]
@@ -337,7 +337,7 @@ def test_M8_a_gateway_that_cannot_trust_its_clock_lets_the_anchor_wait_and_does_
             return api.Prepared(at(5))
 
         gateway.holders.script(api.Prepare, 2, doubt)
-        gateway.holders.script(api.Recover, 1, api.Outcome(api.COMMITTED, at(5), []))
+        gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(5), []))
         assert await txn.commit() == at(5)
 
     (asked,) = [request for _, request in run(story).holders.requests if isinstance(request, api.Recover)]

@@ -15,12 +15,12 @@ from txndb.sim.broken import without
 from txndb.txn.api import Lock
 from txndb.txn.coordinator import SnapshotReads, Transaction
 
-ABORTED = api.Outcome(api.ABORTED, Timestamp(0), [])
+ABORTED = api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
 WOUNDED = api.Wounded("its locks were lost")
 
 
 def committed(micros: int) -> api.Outcome:
-    return api.Outcome(api.COMMITTED, at(micros), [])
+    return api.Outcome(api.OutcomeStatus.COMMITTED, at(micros), [])
 
 
 def test_M2_one_range_commits_in_one_phase() -> None:
@@ -547,7 +547,7 @@ def test_R3_resolves_go_on_until_the_intervals_cover_every_key() -> None:
 
         def split_behind(request: api.Decide) -> api.Response:
             gateway.holders.split(2, b"s", 3)
-            return api.Outcome(api.COMMITTED, request.at, request.participants, b"a", b"m")
+            return api.Outcome(api.OutcomeStatus.COMMITTED, request.at, request.participants, b"a", b"m")
 
         gateway.holders.script(api.Decide, 1, split_behind)
         await txn.commit()

@@ -25,7 +25,7 @@ def resolves(gateway: FakeGateway) -> list[tuple[int, Timestamp, bytes]]:
 
 def test_M7_nothing_recorded_is_recorded_as_aborted_and_dropped() -> None:
     async def story(gateway: FakeGateway) -> None:
-        assert (await recover(gateway)).status == api.ABORTED
+        assert (await recover(gateway)).status == api.OutcomeStatus.ABORTED
 
     gateway = run(story)
     assert gateway.holders.log[0] == "Recover r1" and resolves(gateway) == [(2, 0, b"p")]
@@ -34,7 +34,7 @@ def test_M7_nothing_recorded_is_recorded_as_aborted_and_dropped() -> None:
 def test_M5_a_committed_attempt_is_resolved_at_every_participant_before_its_record_goes() -> None:
     async def story(gateway: FakeGateway) -> None:
         participants = [b"b", b"c", b"p", b"q"]
-        gateway.holders.script(api.Recover, 1, api.Outcome(api.COMMITTED, at(50), participants))
+        gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), participants))
         await recover(gateway)
 
     gateway = run(story)
@@ -44,7 +44,9 @@ def test_M5_a_committed_attempt_is_resolved_at_every_participant_before_its_reco
 
 def test_M5_a_participant_that_does_not_answer_keeps_the_record() -> None:
     async def story(gateway: FakeGateway) -> None:
-        gateway.holders.script(api.Recover, 1, api.Outcome(api.COMMITTED, at(50), [b"b", b"c", b"p", b"q"]))
+        gateway.holders.script(
+            api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), [b"b", b"c", b"p", b"q"])
+        )
         gateway.is_away(api.Resolve, 2)
         with pytest.raises(UnavailableError):
             await recover(gateway)
@@ -56,7 +58,9 @@ def test_M5_nobody_waits_for_a_participant_that_is_away() -> None:
     """Its own keys stay locked as long; those of others, at healthy ranges, must not."""
 
     async def story(gateway: FakeGateway) -> None:
-        gateway.holders.script(api.Recover, 1, api.Outcome(api.COMMITTED, at(50), [b"b", b"c", b"p", b"q"]))
+        gateway.holders.script(
+            api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), [b"b", b"c", b"p", b"q"])
+        )
         gateway.is_away(api.Resolve, 1)
         with pytest.raises(UnavailableError):
             await recover(gateway)
@@ -68,8 +72,10 @@ def test_M6_too_old_and_still_prepared_was_never_committed() -> None:
     """Else its keys stay locked for ever: nobody has a record, and the client is told nothing false."""
 
     async def story(gateway: FakeGateway) -> None:
-        gateway.holders.script(api.Recover, 1, api.Outcome(api.UNKNOWN_TOO_OLD, Timestamp(0), []))
-        assert (await recover(gateway)).status == api.UNKNOWN_TOO_OLD
+        gateway.holders.script(
+            api.Recover, 1, api.Outcome(api.OutcomeStatus.UNKNOWN_TOO_OLD, Timestamp(0), [])
+        )
+        assert (await recover(gateway)).status == api.OutcomeStatus.UNKNOWN_TOO_OLD
 
     assert resolves(run(story)) == [(2, 0, b"p")]
 

@@ -3,10 +3,14 @@
 Every request names the spans and keys it means; a leaseholder whose descriptor does not contain all of them does
 nothing and answers `Moved` with the true descriptor (rule R3). Requests are idempotent, so an unanswered one is sent
 again: reads by their token, commits because the outcome is looked up first (rule C2).
+
+Fields that hold an enum's value are declared as `int`, so that a message with an unknown value still decodes. Compare
+them with `==`, not with `is`.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Annotated, Final
 
 import msgspec
@@ -23,13 +27,27 @@ Span = tuple[bytes, bytes | None]
 Write = tuple[bytes, bytes | None]
 """(key, value), or (key, None) for a deletion."""
 
-COMMITTED = 1
-ABORTED = 2
-UNKNOWN_TOO_OLD = 3
-BLOCK, NOWAIT, SKIP_LOCKED = 0, 1, 2
-"""Wait policies, since cluster version 4. With NOWAIT a request is refused with 55P03 where it would wait for a running
-transaction or wound it. With SKIP_LOCKED a `Get` leaves those keys out."""
 OUTLIVED_RETENTION: Final = "it lasted longer than outcomes are kept"
+
+
+class OutcomeStatus(IntEnum):
+    """How an attempt ended."""
+
+    COMMITTED = 1
+    ABORTED = 2
+    UNKNOWN_TOO_OLD = 3
+    """The attempt is so old that its outcome record may have been deleted."""
+
+
+class WaitPolicy(IntEnum):
+    """The behavior of a request whose locks conflict with a running transaction. Since cluster version 4."""
+
+    BLOCK = 0
+    """Wait for the transaction, or wound it."""
+    NOWAIT = 1
+    """Fail with 55P03."""
+    SKIP_LOCKED = 2
+    """Leave the locked keys out. Only a `Get` can do so."""
 
 
 class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -69,7 +87,7 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     no_wound: bool = False
     """READ COMMITTED: wait for other such transactions, whatever their age, instead of wounding them. Since cluster
     version 3."""
-    wait_policy: int = BLOCK
+    wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
     """How long it waits for younger holders before it wounds them, unless there is a deadlock (rule K9). Since cluster
     version 7."""
@@ -91,7 +109,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     allow_optimistic: bool = False
     """If an older transaction writes in the page, lock only the matching rows and not the span. The gateway reads the
     page again at the commit timestamp. Since cluster version 3."""
-    wait_policy: int = BLOCK
+    wait_policy: int = WaitPolicy.BLOCK
     more: tuple[tuple[bytes, bytes], ...] = ()
     """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
     grace_us: int = 0
@@ -264,7 +282,7 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
     start: bytes
     end: bytes
     wait_us: int = 0
-    wait_policy: int = BLOCK
+    wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
 
 

@@ -623,7 +623,7 @@ class Leaseholder:
         gather = self._reader.gather
         if len(keys) < RUN_MIN and request.mode != FREE_ONLY and self.locks.are_unwanted(keys, request.mode):
             self.locks.take(entry, keys, request.mode)
-        elif request.wait_policy == api.SKIP_LOCKED or request.mode == FREE_ONLY:
+        elif request.wait_policy == api.WaitPolicy.SKIP_LOCKED or request.mode == FREE_ONLY:
             return self._get_skip_locked(request, entry, handle)
         else:
             items = items_of_keys(keys, request.mode)
@@ -676,7 +676,7 @@ class Leaseholder:
         self, entry: LockEntry, items: list[Item], handle: Handle, request: api.Get | api.Scan | api.LockSpan
     ) -> bool:
         """Lock, or park the request in the lock table for as long as it may wait."""
-        if request.wait_policy == api.NOWAIT and self.locks.is_taken(entry, items):
+        if request.wait_policy == api.WaitPolicy.NOWAIT and self.locks.is_taken(entry, items):
             raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
         now_us = self.clock.source.monotonic_us()
         due_us = now_us + request.wait_us if request.wait_us else 0
@@ -700,7 +700,7 @@ class Leaseholder:
         items = self._items_of_page(start, end, page, request.mode)
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
-        may_wound = request.wait_policy == api.BLOCK
+        may_wound = request.wait_policy == api.WaitPolicy.BLOCK
         is_optimistic = request.allow_optimistic and self.locks.has_writer(
             entry, start, end, only_older=may_wound
         )
@@ -1199,7 +1199,7 @@ class Leaseholder:
             return None
         if self.state.too_old(request.attempt) and request.attempt not in self.state.prepares:
             return api.Outcome(
-                api.UNKNOWN_TOO_OLD, Timestamp(0), []
+                api.OutcomeStatus.UNKNOWN_TOO_OLD, Timestamp(0), []
             )  # its record may have been collected (M6)
         if not request.force and (prepared := self.state.undecided(request.attempt)) is not None:
             return api.Undecided(prepared.txn, prepared.listed_keys)
@@ -1455,7 +1455,7 @@ class Leaseholder:
             if entry is not None and entry.state is EntryState.PROPOSED:
                 entry.state, entry.bound = EntryState.ACTIVE, Timestamp(0)
                 self._end_entry(entry)
-            status: api.Response = api.Outcome(api.UNKNOWN_TOO_OLD, Timestamp(0), [])
+            status: api.Response = api.Outcome(api.OutcomeStatus.UNKNOWN_TOO_OLD, Timestamp(0), [])
             if effect.verdict is Verdict.NO_RECORD:
                 status = api.Wounded("its prepare record at the anchor is gone")
             self._answer_all(proposal.handles, status)

@@ -29,7 +29,7 @@ from txndb.errors import InternalError
 from txndb.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import KIND_CONFIG, Config, Entry
 from txndb.ranges import keys
-from txndb.ranges.api import ABORTED, COMMITTED, Settlement, TxnMeta, Write
+from txndb.ranges.api import OutcomeStatus, Settlement, TxnMeta, Write
 from txndb.ranges.command import (
     AbortCommand,
     ChecksumCommand,
@@ -482,7 +482,7 @@ class RangeState:
         if self.too_old(command.attempt):
             return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
         self._write_versions(batch, command.writes, command.at)
-        record = OutcomeRecord(COMMITTED, command.at, [])
+        record = OutcomeRecord(OutcomeStatus.COMMITTED, command.at, [])
         self._put_outcome(batch, command.attempt, command.anchor, record)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
 
@@ -531,7 +531,7 @@ class RangeState:
         if not self.unprepared(attempt, [key]):
             return Effect(entry.index, entry.term, command, Verdict.PREPARED)
         if not self.too_old(attempt) and self.outcome(attempt, key) is None:
-            self._put_outcome(batch, attempt, key, OutcomeRecord(ABORTED, Timestamp(0), []))
+            self._put_outcome(batch, attempt, key, OutcomeRecord(OutcomeStatus.ABORTED, Timestamp(0), []))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:
@@ -568,7 +568,7 @@ class RangeState:
             return Effect(
                 entry.index, entry.term, command, Verdict.NO_RECORD
             )  # nothing is prepared here any more (M5)
-        record = OutcomeRecord(COMMITTED, command.at, command.participants)
+        record = OutcomeRecord(OutcomeStatus.COMMITTED, command.at, command.participants)
         self._put_outcome(batch, command.attempt, command.anchor, record)
         decision = DecisionRecord(command.attempt, command.anchor, command.at, command.participants)
         self.decisions[command.attempt] = decision
@@ -589,7 +589,7 @@ class RangeState:
             return Effect(entry.index, entry.term, command, Verdict.PREPARED)
         # An attempt that is still prepared at its anchor is undecided, however old, and cannot be decided without that
         # record (M6).
-        record = OutcomeRecord(ABORTED, Timestamp(0), [])
+        record = OutcomeRecord(OutcomeStatus.ABORTED, Timestamp(0), [])
         self._put_outcome(batch, command.attempt, command.anchor, record)
         self._drop_prepare(batch, command.attempt)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
@@ -642,7 +642,9 @@ class RangeState:
         for attempt in command.attempts:
             decision = self.decisions.pop(attempt, None)
             if decision is not None:
-                self._put_outcome(batch, attempt, decision.anchor, OutcomeRecord(COMMITTED, decision.at, []))
+                self._put_outcome(
+                    batch, attempt, decision.anchor, OutcomeRecord(OutcomeStatus.COMMITTED, decision.at, [])
+                )
                 batch.delete(keys.decision_key(self.range_id, attempt))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 

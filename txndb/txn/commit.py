@@ -157,8 +157,10 @@ class Commit:
         outcome = await self._ask_uncancellable()
         self._in_doubt = False
         unsure = self._sending.ambiguous or self._cancelled
-        refused = outcome.status == api.UNKNOWN_TOO_OLD and not unsure  # by apply, and for good (M6)
-        return None if refused or outcome.status == api.ABORTED else outcome
+        refused = (
+            outcome.status == api.OutcomeStatus.UNKNOWN_TOO_OLD and not unsure
+        )  # by apply, and for good (M6)
+        return None if refused or outcome.status == api.OutcomeStatus.ABORTED else outcome
 
     async def _start_over(self) -> api.Outcome | None:
         """Abort the attempt and go on as its successor. Returns the outcome instead if a late copy has committed it."""
@@ -185,7 +187,7 @@ class Commit:
         """Report the recorded outcome, and nothing else, to the caller (M7)."""
         txn = self._txn
         txn.over = True
-        if outcome.status == api.COMMITTED:
+        if outcome.status == api.OutcomeStatus.COMMITTED:
             self._gateway.clock.observe(outcome.at)
             if self._undecided:
                 done = partial(self._gateway.unregister, txn)
@@ -207,7 +209,7 @@ class Commit:
                 self._gateway.unregister(txn)
             return outcome.at
         self._gateway.unregister(txn)
-        if outcome.status == api.ABORTED:
+        if outcome.status == api.OutcomeStatus.ABORTED:
             if self._prepared or self._parallel:
                 txn.finishing = self._gateway.spawn(self._abort(), "abort")
             error = txn.dead("it was aborted while its commit was under way")
@@ -278,7 +280,7 @@ class Commit:
                 self._cancelled = isinstance(error, asyncio.CancelledError)
                 return await self._ask_uncancellable()
             if isinstance(response, api.Outcome):
-                if response.status == api.UNKNOWN_TOO_OLD and not sending.ambiguous:
+                if response.status == api.OutcomeStatus.UNKNOWN_TOO_OLD and not sending.ambiguous:
                     raise self._txn.dead(
                         api.OUTLIVED_RETENTION
                     )  # apply refused it, and it was sent once (M6)
@@ -298,7 +300,7 @@ class Commit:
                 raise_refusal(response)  # certainly not proposed
             outcome = await self._ask_uncancellable()
             if (
-                outcome.status == api.UNKNOWN_TOO_OLD
+                outcome.status == api.OutcomeStatus.UNKNOWN_TOO_OLD
                 and isinstance(response, api.Wounded)
                 and not sending.ambiguous
             ):
@@ -374,7 +376,7 @@ class Commit:
         self._undecided = True
         while clock.within_bound() and (wait_us := clock.wait_us_until_past(at)) <= FUTURE_US_MAX:
             if wait_us <= 0:
-                return api.Outcome(api.COMMITTED, at, [])
+                return api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
             await asyncio.sleep(wait_us / 1e6)
         return await self._ask_uncancellable()
 
@@ -507,7 +509,7 @@ class Commit:
         if isinstance(response, api.Declined):
             return key_exists() if response.exists else _Busy()
         if isinstance(response, api.Outcome):
-            if response.status == api.COMMITTED:
+            if response.status == api.OutcomeStatus.COMMITTED:
                 return _Decided(response)  # by a duplicate of its 1PC request, or by recovery (M8)
             return self._txn.dead("it was aborted by recovery")
         return self._txn.lost(response)
@@ -571,7 +573,7 @@ class Commit:
         prepare record for a reason to abort (M8)."""
         while True:
             response = await self._sender.send(self._anchor, self._decision(at), deadline_us)
-            if isinstance(response, api.Outcome) and response.status == api.COMMITTED:
+            if isinstance(response, api.Outcome) and response.status == api.OutcomeStatus.COMMITTED:
                 return response
             if not isinstance(response, api.Moved):
                 raise UnavailableError(f"the anchor answered {type(response).__name__} to a decision")
@@ -590,5 +592,5 @@ class Commit:
     async def _drop_prepared(self, deadline_us: int) -> None:
         attempt = self._txn.attempt
         outcome = await recovery.ask_outcome(self._sender, attempt, self._anchor, deadline_us)
-        if outcome.status == api.ABORTED:
+        if outcome.status == api.OutcomeStatus.ABORTED:
             await recovery.resolve(self._sender, attempt, Timestamp(0), self._asked, (b"", b""), deadline_us)

@@ -331,7 +331,7 @@ class Transaction(Reads, Upgrading):
     _validity: Validity | None = None
     _wound = ""
     _wound_key = _winner = b""
-    _wait_policy = api.BLOCK
+    _wait_policy = api.WaitPolicy.BLOCK
 
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
         self._gateway = gateway
@@ -446,7 +446,7 @@ class Transaction(Reads, Upgrading):
         """NOWAIT. Earlier cluster versions only know a very short wait, in which a younger holder is wounded."""
         before = self._wait_policy, self.lock_wait_us
         if self._gateway.version_in_use >= Since.WAIT_POLICIES:
-            self._wait_policy = api.NOWAIT
+            self._wait_policy = api.WaitPolicy.NOWAIT
         else:
             self.lock_wait_us = 1
         try:
@@ -624,9 +624,9 @@ class Transaction(Reads, Upgrading):
         version = self._gateway.version_in_use
         asked = mode
         wait_us = self.lock_wait_us
-        policy = api.BLOCK
+        policy = api.WaitPolicy.BLOCK
         if version >= Since.WAIT_POLICIES:
-            policy = api.SKIP_LOCKED
+            policy = api.WaitPolicy.SKIP_LOCKED
         elif version >= Since.SKIP_LOCKED:
             asked = FREE_ONLY
         else:
@@ -651,7 +651,7 @@ class Transaction(Reads, Upgrading):
         if not isinstance(response, api.Values):
             raise self.lost(response)
         skipped = response.skipped
-        if policy == api.BLOCK:
+        if policy == api.WaitPolicy.BLOCK:
             skipped = tuple(key for key, value in zip(keys, response.values, strict=True) if value is None)
         held = list(filterfalse(set(skipped).__contains__, keys)) if skipped else keys
         self._remember(descriptor, response.token, zip(without_existence_keys(held), repeat(None)))
@@ -693,7 +693,7 @@ class Transaction(Reads, Upgrading):
             todo = []
             for descriptor, part in groups:
                 rows = without_existence_keys(part) if lock is Lock.UPDATE else part
-                briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.BLOCK
+                briefly = self.no_wound and len(rows) > 1 and self._wait_policy == api.WaitPolicy.BLOCK
                 waits = BATCH_WAIT_US if briefly else self.lock_wait_us, self.no_wound, self._wait_policy
                 request = api.Get(
                     self.meta,

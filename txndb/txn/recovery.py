@@ -154,7 +154,7 @@ async def recover(
     for good (while it exists, an outcome is recorded, however old the attempt).
     """
     outcome = await ask_outcome(sender, attempt, anchor, deadline_us)
-    if outcome.status == api.COMMITTED:
+    if outcome.status == api.OutcomeStatus.COMMITTED:
         spans = unflatten(outcome.participants) or [own]
         await finish_decided(sender, attempt, anchor, outcome.at, spans, (b"", b""), deadline_us)
     else:

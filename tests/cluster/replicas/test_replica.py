@@ -88,10 +88,10 @@ def test_P1_a_full_disk_refuses_new_writes_and_nothing_else() -> None:
         assert isinstance(refused, api.Refused) and refused.sqlstate == "53100"
     txn = make_txn("A", 1)
     decided = world.ask(api.Decide(txn, b"b", Timestamp(5), [b"b", b"b"]))
-    assert isinstance(decided, api.Outcome) and decided.status == api.COMMITTED
+    assert isinstance(decided, api.Outcome) and decided.status == api.OutcomeStatus.COMMITTED
     assert isinstance(world.ask(api.Forget(txn.attempt, b"b")), api.Ok)
     recovered = world.ask(api.Recover(make_txn("B", 1).attempt, b"c"))
-    assert isinstance(recovered, api.Outcome) and recovered.status == api.ABORTED
+    assert isinstance(recovered, api.Outcome) and recovered.status == api.OutcomeStatus.ABORTED
 
 
 @pytest.mark.parametrize("prefix", [META, CLUSTER])
@@ -101,7 +101,7 @@ def test_P1_a_full_disk_takes_the_clusters_own_rows(prefix: bytes) -> None:
     leader(world)
     fill_disk(world)
     answer = one_phase(world, "A", prefix + b"row")
-    assert isinstance(answer, api.Outcome) and answer.status == api.COMMITTED
+    assert isinstance(answer, api.Outcome) and answer.status == api.OutcomeStatus.COMMITTED
 
 
 def test_P1_writes_are_taken_again_when_there_is_room() -> None:

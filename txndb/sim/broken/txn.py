@@ -84,7 +84,7 @@ async def _fence_first_key(
 async def _answer_at_once(self: Commit, at: Timestamp) -> api.Outcome:
     """M8: a parallel commit is answered without commit wait."""
     self._undecided = True
-    return api.Outcome(api.COMMITTED, at, [])
+    return api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {

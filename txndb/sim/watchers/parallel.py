@@ -82,7 +82,7 @@ class ParallelCommits:
                 seen.bounds.setdefault(key, record.bound)
             if attempt not in state.prepares and state.descriptor.contains(record.anchor):
                 outcome = state.outcome(AttemptId(attempt), record.anchor)
-                seen.aborted |= outcome is not None and outcome.status == api.ABORTED
+                seen.aborted |= outcome is not None and outcome.status == api.OutcomeStatus.ABORTED
             if seen.aborted and (attempt, seen.gateway) not in self._forced and seen.is_prepared():
                 self._report(name, attempt, "is aborted by recovery, and all its keys were prepared")
         for attempt, decision in state.decisions.items():

@@ -284,7 +284,7 @@ class WatchedReplica(Replica):
                 self._promises.on_serving(self._name, holder)
 
     def _on_response(self, response: api.Response | None) -> None:
-        if isinstance(response, api.Outcome) and response.status == api.COMMITTED:
+        if isinstance(response, api.Outcome) and response.status == api.OutcomeStatus.COMMITTED:
             self._promises.on_committed(self._name, response.at)
 
     def apply(self, entries: Sequence[Entry]) -> None:
