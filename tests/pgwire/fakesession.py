@@ -117,7 +117,7 @@ class FakeSession:
     def settings_version(self):
         return tuple(self.parameters.values())
 
-    in_transaction = True  # so nothing takes the short path
+    in_transaction = True  # so nothing takes the fast path
 
     def can_run_in_block(self, name) -> bool:
         return False

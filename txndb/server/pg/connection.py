@@ -4,7 +4,7 @@ PostgreSQL 15 documentation, chapter 55.2 "Message Flow" (start-up, simple and e
 
                 socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
-A whole statement whose plan is cached bypasses the handlers, and in autocommit the task too (`shortpath`).
+A whole statement whose plan is cached bypasses the handlers, and in autocommit the task too (`fastpath`).
 
 Invariants:
 1. Messages are answered in order; answers gather in `_out` and leave in one write per ReadyForQuery, Flush,
@@ -42,9 +42,9 @@ from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.contract import HandOver, NewSession, WirePrepared, WireResult, WireSession, WireTimeout
+from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import CodecCache, Shape
-from txndb.server.pg.shortpath import ShortPath
 from txndb.server.pg.startup import (
     error_response,
     greeting,
@@ -112,11 +112,11 @@ class PgConnection:
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
         self._terminated = False
-        self._short_path: ShortPath | None = None
+        self._fast_path: FastPath | None = None
         self._is_idle = False
         """Whether the task waits for a message without a timeout."""
         self._was_declined = False
-        """Whether the message at the head of the queue is known not to take the short path."""
+        """Whether the message at the head of the queue is known not to take the fast path."""
         self.process_id = 0
         self.secret = 0
 
@@ -139,21 +139,21 @@ class PgConnection:
         """Handle queued messages without the task, if it is idle. Return False if some are left for it."""
         if not self._is_idle or self.stream.writing_paused:
             return False
-        self._was_declined = not self._take_short_path()
+        self._was_declined = not self._take_fast_path()
         return not self._was_declined
 
-    def _take_short_path(self) -> bool:
+    def _take_fast_path(self) -> bool:
         """Submit the next statement to a batch, and return whether that was possible."""
         session = self._session
         queue = self.stream.queue
-        assert session is not None and self._short_path is not None
+        assert session is not None and self._fast_path is not None
         if self._skipping or self._portals or self._close_requested or session.in_transaction:
             return False
         if type(queue[0]) is frontend.Parse and len(queue) > 1 and self._parse_cached(queue[0]):
             queue.popleft()
-        return self._short_path.submit()
+        return self._fast_path.submit()
 
-    def _finish_short_path(self, answer: bytes | Exception) -> None:
+    def _finish_fast_path(self, answer: bytes | Exception) -> None:
         assert self._session is not None
         if not isinstance(answer, bytes):
             answer = error_response(self._statement_error(answer))
@@ -343,8 +343,8 @@ class PgConnection:
         queue = stream.queue
         session = self._session
         assert session is not None
-        short_path = self._short_path = ShortPath(
-            stream, session, self._server.codecs, self._statements, self._portals, self._finish_short_path
+        fast_path = self._fast_path = FastPath(
+            stream, session, self._server.codecs, self._statements, self._portals, self._finish_fast_path
         )
         turn = 0
         while True:
@@ -369,11 +369,11 @@ class PgConnection:
                 turn = 0
                 await asyncio.sleep(0)
                 continue
-            if not (self._was_declined or self._portals) and self._take_short_path():
+            if not (self._was_declined or self._portals) and self._take_fast_path():
                 continue
             self._was_declined = False
-            if not self._skipping and (running := short_path.start_in_block()) is not None:
-                await self._answer_in_block(running, short_path)
+            if not self._skipping and (running := fast_path.start_in_block()) is not None:
+                await self._answer_in_block(running, fast_path)
             else:
                 message = queue.popleft()
                 kind = type(message)
@@ -395,11 +395,11 @@ class PgConnection:
             if stream.writing_paused:
                 await stream.drain()
 
-    async def _answer_in_block(self, running: Awaitable[WireResult], short_path: ShortPath) -> None:
-        """Answer a statement that the short path has started in a transaction block, up to ReadyForQuery."""
+    async def _answer_in_block(self, running: Awaitable[WireResult], fast_path: FastPath) -> None:
+        """Answer a statement that the fast path has started in a transaction block, up to ReadyForQuery."""
         try:
             result = await running
-            await self._send(result, short_path.describe(result))
+            await self._send(result, fast_path.describe(result))
         except GoneError:
             raise
         except Exception as error:  # noqa: BLE001 - see invariant 6

@@ -1,4 +1,4 @@
-"""The short path of a connection, which handles all messages of a statement with a cached plan as one step.
+"""The fast path of a connection, which handles all messages of a statement with a cached plan as one step.
 
 An autocommit statement by key goes from the socket's callback into a batch (`sql.session.batching`), and the batch's
 callback answers it. Its messages stay in the queue until it has an outcome. If it has to run alone, the task handles
@@ -25,7 +25,7 @@ _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
 log = logging.getLogger(__name__)
 
 
-class ShortPath:
+class FastPath:
     """Starts the statement at the head of a connection's queue. `finish` sends the rest of an answer from a batch."""
 
     def __init__(

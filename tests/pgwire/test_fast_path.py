@@ -1,4 +1,4 @@
-"""The short path answers with the same bytes as the connection's task: results, errors, notices, cancels, timeouts."""
+"""The fast path answers with the same bytes as the connection's task: results, errors, notices, cancels, timeouts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from txndb.pgwire import frontend
 from txndb.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
-from txndb.server.pg.shortpath import ShortPath
+from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.session.batching.member import Member
@@ -142,8 +142,8 @@ def test_random_statements_and_pipelines_get_the_same_answers(pair):
 def test_random_transaction_blocks_get_the_same_answers(pair, monkeypatch):
     _, _, (short, ordinary) = pair
     described = []
-    describe = ShortPath.describe
-    monkeypatch.setattr(ShortPath, "describe", lambda *args: described.append(args) or describe(*args))
+    describe = FastPath.describe
+    monkeypatch.setattr(FastPath, "describe", lambda *args: described.append(args) or describe(*args))
     rng = random.Random(2)
     for _ in range(120):
         requests = [request_for(rng, BEGIN), frontend.query("SAVEPOINT s")]
