@@ -170,7 +170,13 @@ def parameter_row(one):
 
 
 def limit_row(name):
-    units = values._TIMES if name.endswith("_us") else values._SIZES if name.endswith("_bytes") else {"": 1}
+    units = (
+        values._TIME_UNITS
+        if name.endswith("_us")
+        else values._SIZE_UNITS
+        if name.endswith("_bytes")
+        else {"": 1}
+    )
     value = getattr(NodeLimits(), name)
     shown = next(f"{value // size}{unit}" for unit, size in units.items() if not value % size and unit != "d")
     return code(name.removesuffix("_us")), code(shown), "no" if name in CEILINGS else "yes"

@@ -94,7 +94,9 @@ def test_batches_are_divided_only_where_other_nodes_can_take_them(request_of, is
 @pytest.mark.parametrize("seed", range(10))
 def test_choices_come_to_an_end(seed):
     rng = Random(seed)
-    nodes = [NodeView(n, (f"site={n % 3}",), live=True, takes=True) for n in range(1, rng.randint(4, 9))]
+    nodes = [
+        NodeView(n, (f"site={n % 3}",), live=True, is_eligible=True) for n in range(1, rng.randint(4, 9))
+    ]
     ranges = [
         (rng.sample(nodes, rng.randint(1, len(nodes))), rng.choice((0, 0, 10, 300, 2000))) for _ in range(20)
     ]
@@ -121,7 +123,9 @@ def test_choices_come_to_an_end(seed):
 
 
 def test_a_busy_node_sheds_a_lease_though_counts_are_even():
-    busy, idle = (NodeView(n, live=True, takes=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0)))
+    busy, idle = (
+        NodeView(n, live=True, is_eligible=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0))
+    )
     assert [choose_leader(busy, [idle], Zone(), load, balance=True) for load in (0, 1000, 2000)] == [
         None,
         idle,

@@ -32,7 +32,7 @@ def test_one_machine_spreads_single_replicas_and_further_machines_add_copies(mon
 
 def test_a_further_machine_counts_for_more_than_an_even_share_of_regions():
     def view(node, region, machine):
-        return NodeView(node, (f"region={region}", *on_machines(machine)), live=True, takes=True)
+        return NodeView(node, (f"region={region}", *on_machines(machine)), live=True, is_eligible=True)
 
     voters = [view(1, "eu", "a"), view(2, "eu", "b"), view(3, "us", "c")]
     others = [view(4, "us", "c"), view(5, "eu", "d")]

@@ -23,9 +23,9 @@ def small_pieces(monkeypatch):
 
 def half_way(world, number):
     receiver = world.node(number).placement.receiver
-    world.until(lambda: receiver.arrival and receiver.arrival.incoming.chunk_count > 18, step_s=0.001)
-    assert not receiver.arrival.incoming.pairs and stored(world, number)
-    return receiver.arrival.incoming
+    world.until(lambda: receiver.transfer and receiver.transfer.incoming.chunk_count > 18, step_s=0.001)
+    assert not receiver.transfer.incoming.pairs and stored(world, number)
+    return receiver.transfer.incoming
 
 
 def stored(world, number):
@@ -104,7 +104,7 @@ def test_writes_are_slowed_down_before_they_outrun_it(monkeypatch):
 def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
     asked = []
 
-    async def ask(self, to, subject, *_):
+    async def ask(self, to, subject, *_, **__):
         asked.append(subject)
 
     monkeypatch.setattr(MemberCalls, "ask", ask)

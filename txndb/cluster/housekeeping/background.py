@@ -1,15 +1,16 @@
 """A node's background work: ticks, liveness of gateways, recovery, meta index, replication, splits, GC, compaction.
 
-Each kind of work runs periodically and in limited steps, and a leader's work for a range stops when it loses the lease.
-No single answer depends on this work for its correctness, but it keeps the cluster healthy: rule K5 (drop attempts that
-their gateway forgot), M7 (recover those left prepared), M5 (finish decisions), the meta index, placement, closed
-timestamps (G15), splits by size, MVCC and outcome GC, log compaction (P3) and attesting (P6).
+Each kind of work runs periodically and in limited steps, and a leader's work for a range stops when it loses the
+lease. No single answer depends on this work for its correctness, but it keeps the cluster healthy. It drops attempts
+that their gateway forgot (K5), recovers those left prepared (M7), and finishes decided commits (M5). It also
+maintains the meta index, runs placement, closes timestamps (G15), splits ranges by size, collects old versions and
+outcomes, and compacts (P3) and attests (P6) the log.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
 from txndb.cluster.clocks.watch import ClockWatch
@@ -65,12 +66,12 @@ class BackgroundTasks:
 
     def start(self) -> None:
         """Start the periodic tasks."""
-        self._every("tick", TICK_S, self._tick)
-        self._every("liveness", LIVENESS_S, self._liveness)
-        self._every("split queue", SPLIT_QUEUE_EVERY_S, self.split_queue.turn)
-        self._every("compaction", self._node.options.raft.compact_every_us / 1e6, self._compact)
-        self._every("gc", self._node.options.gc_every_us / 1e6, self._collect)
-        self._every("disk", DISK_S, self._start_disk_check)
+        self._run_periodically("tick", TICK_S, self._tick)
+        self._run_periodically("liveness", LIVENESS_S, self._check_liveness)
+        self._run_periodically("split queue", SPLIT_QUEUE_EVERY_S, self.split_queue.turn)
+        self._run_periodically("compaction", self._node.options.raft.compact_every_us / 1e6, self._compact)
+        self._run_periodically("gc", self._node.options.gc_every_us / 1e6, self._collect)
+        self._run_periodically("disk", DISK_S, self._start_disk_check)
 
     def stop(self) -> None:
         """Cancel the periodic tasks without waiting for them."""
@@ -78,14 +79,14 @@ class BackgroundTasks:
         for handle in self._handles.values():
             handle.cancel()
 
-    def _every(self, name: str, period_s: float, work: object) -> None:
+    def _run_periodically(self, name: str, period_s: float, work: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
 
         def turn() -> None:
             if self._stopped:
                 return
             self._handles[name] = loop.call_later(period_s, turn)
-            work()  # type: ignore[operator]
+            work()
 
         self._handles[name] = loop.call_later(period_s, turn)
 
@@ -104,14 +105,16 @@ class BackgroundTasks:
         self.index.on_tick()
         self._placement.on_tick()
 
-    # -- liveness (K5, M7, M5) -----------------------------------------------------------------------------
+    # -- liveness of gateways ------------------------------------------------------------------------------
 
-    def _liveness(self) -> None:
+    def _check_liveness(self) -> None:
         self._check_clock_bound()
         if not self._node.clock.within_bound():
-            self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but these may (T1)
+            self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but those peers may (T1)
         elif not self._node.store.has_room:
-            self._transfer_all(self._clock_watch.serving)  # this node accepts no writes, but these do (P1)
+            self._transfer_all(
+                self._clock_watch.serving
+            )  # this node accepts no writes, but those peers do (P1)
         now_us = self._node.env.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us
@@ -143,8 +146,8 @@ class BackgroundTasks:
                 leaseholder.close_timestamp()
             self._node.store.process_outputs(replica)
 
-    def _check_version(self, leads: Iterable[Replica]) -> None:
-        if self._node.version.is_due() and any(replica.range_id == 1 for replica in leads):
+    def _check_version(self, led_replicas: Iterable[Replica]) -> None:
+        if self._node.version.is_due() and any(replica.range_id == 1 for replica in led_replicas):
             self._node.spawn(self._node.version.raise_if_due(), "cluster version")
 
     def _check_clock_bound(self) -> None:
@@ -171,10 +174,10 @@ class BackgroundTasks:
     def _ask_gateways(self, replica: Replica, leaseholder: Leaseholder, now_us: int, *, late: bool) -> None:
         node = self._node
         queries: dict[tuple[NodeId, int], list[AttemptId]] = {}
-        ask, silent = leaseholder.gateways_to_ask(now_us, late=late)
+        to_ask, silent = leaseholder.gateways_to_ask(now_us, late=late)
         for attempt in silent:
             self._drop(replica, attempt)
-        for entry in ask:
+        for entry in to_ask:
             gateway = (entry.txn.gateway, entry.txn.incarnation)
             queries.setdefault(gateway, []).append(entry.attempt)
         for (gateway_node, incarnation), attempts in queries.items():
@@ -186,9 +189,9 @@ class BackgroundTasks:
 
     def report_live_attempts(self, query: AliveQuery) -> AliveReply:
         """Report which of these attempts this node is still the gateway of (K5)."""
-        mine = self._node.transactions if query.incarnation == self._node.incarnation else {}
-        alive = [attempt for attempt in query.attempts if attempt in mine]
-        ended = [attempt for attempt in query.attempts if attempt not in mine]
+        own_attempts = self._node.transactions if query.incarnation == self._node.incarnation else {}
+        alive = [attempt for attempt in query.attempts if attempt in own_attempts]
+        ended = [attempt for attempt in query.attempts if attempt not in own_attempts]
         return AliveReply(query.range_id, query.incarnation, alive, ended)
 
     def on_alive(self, reply: AliveReply) -> None:
@@ -208,18 +211,18 @@ class BackgroundTasks:
         if record is not None and attempt not in self._recovering:
             self._recovering[attempt] = None
             parts = record.parts.values()  # read them now: a split removes them from the record
-            own = (min(part[0][0] for part in parts), max(part[-1][0] for part in parts))
-            self._node.spawn(self._recover(record, own), f"recover {attempt.hex()}")
+            local_span = (min(part[0][0] for part in parts), max(part[-1][0] for part in parts))
+            self._node.spawn(self._recover(record, local_span), f"recover {attempt.hex()}")
 
-    async def _recover(self, record: PreparedAttempt, own: recovery.SpanPair) -> None:
+    async def _recover(self, record: PreparedAttempt, local_span: recovery.SpanPair) -> None:
         """Ask the anchor for the outcome and finish the attempt (M7). The next liveness check retries a failure."""
         attempt = record.txn.attempt
         sender = self._node.sender
         deadline_us = sender.deadline_us(RECOVERY_TIMEOUT_US)
         try:
-            await recovery.recover(sender, attempt, record.anchor, own, deadline_us)
+            await recovery.recover(sender, attempt, record.anchor, local_span, deadline_us)
         except UnavailableError as error:
-            self._node.env.event(f"recovery of {attempt.hex()} waits: {error.message}")
+            self._node.env.event(f"recovery of transaction {attempt.hex()} is postponed: {error.message}")
         finally:
             self._recovering.pop(attempt, None)
 
@@ -242,10 +245,18 @@ class BackgroundTasks:
         deadline_us = sender.deadline_us(RECOVERY_TIMEOUT_US)
         try:
             await recovery.finish_decided(
-                sender, decision.attempt, decision.anchor, decision.at, spans, (b"", b""), deadline_us
+                sender,
+                decision.attempt,
+                decision.anchor,
+                decision.at,
+                spans,
+                done=(b"", b""),
+                deadline_us=deadline_us,
             )
         except UnavailableError as error:
-            self._node.env.event(f"resolving {decision.attempt.hex()} waits: {error.message}")
+            self._node.env.event(
+                f"resolving transaction {decision.attempt.hex()} is postponed: {error.message}"
+            )
         finally:
             self._recovering.pop(decision.attempt, None)
             self._decisions_seen.pop(decision.attempt, None)
@@ -272,17 +283,19 @@ class BackgroundTasks:
         deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
         while node.env.time.monotonic_us() < deadline_us:
             # Nodes that stop together would pass their leases to and fro.
-            unable = {
-                one for one, report in self._placement.store_pool.reports.items() if not report.available
+            unavailable = {
+                member
+                for member, report in self._placement.store_pool.reports.items()
+                if not report.available
             }
-            if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unable):
+            if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unavailable):
                 return
             await asyncio.sleep(TICK_S)
 
     def _transfer_all(self, available: Collection[NodeId]) -> int:
         """Start a transfer of each lease to a live replica on one of the `available` nodes. Returns how many
         started."""
-        waiting = 0
+        started_count = 0
         for slot in list(self._node.store.slots.values()):
             replica = slot.replica
             state = slot.replica.state
@@ -292,9 +305,9 @@ class BackgroundTasks:
             nodes = state.descriptor.nodes() if state is not None else ()
             targets = [node for node in nodes if node in live and node in available]
             if targets:
-                waiting += 1
+                started_count += 1
                 self._transfer(replica, targets)
-        return waiting
+        return started_count
 
     def _transfer(self, replica: Replica, targets: list[NodeId]) -> None:
         state = replica.state
@@ -306,7 +319,7 @@ class BackgroundTasks:
         except ProposalDropped:
             return  # another transfer is in progress; the next round sees its result
         except TxndbError as error:
-            self._node.env.event(f"lease of range {replica.range_id}: {error.message}")
+            self._node.env.event(f"could not transfer the lease of range {replica.range_id}: {error.message}")
 
     # -- comparing replicas --------------------------------------------------------------------------------
 
@@ -314,7 +327,7 @@ class BackgroundTasks:
         """Return (applied index, SHA-256 of the whole replicated state) for each range on this node."""
         states = [slot.replica.state for _, slot in sorted(self._node.store.slots.items())]
         return {
-            one.range_id: (one.applied_index, [*running_checksums(one.pairs())][-1])
-            for one in states
-            if one is not None
+            state.range_id: (state.applied_index, [*running_checksums(state.pairs())][-1])
+            for state in states
+            if state is not None
         }

@@ -1,7 +1,7 @@
 """Garbage collection of old versions and outcomes by a leader: one range at a time, one batch in the log at a time.
 
 Commands apply on the node's only thread, and commands proposed together apply together, so a round over all ranges must
-not delay the node's heartbeats (decision 011). Rules M6 and S1.
+not delay the node's heartbeats (decision 011). Rule M6 covers outcomes, and S1 the threshold of versions.
 
 Invariants:
 1. At most one batch that this node has proposed is not applied yet.
@@ -39,8 +39,8 @@ from txndb.versions import Since
 PAUSE_S: Final = 0.05
 """The pause between two batches."""
 OVERLOADED_PAUSE_S: Final = 0.2
-"""The same on an overloaded node. It still lets a range lose 5,000 versions a second."""
-PIECE_S: Final = 10.0
+"""The pause on an overloaded node. It still lets a range lose 5,000 versions a second."""
+BATCH_TIMEOUT_S: Final = 10.0
 """How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
 HOLDS_S: Final = 2.0
 ROWS_MAX: Final = 1_000
@@ -64,10 +64,10 @@ class GarbageCollector:
         """The wall time just before `_holds` was read. It says nothing about timestamps that were protected later."""
         self._protected: int | None = 0
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
-        self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
+        self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
-        self._begun: dict[RangeId, Timestamp] = {}
+        self._walk_thresholds: dict[RangeId, Timestamp] = {}
         """For each range: the threshold of the last walk over its versions, which may not have ended."""
         self._started_us = node.env.time.monotonic_us()
         self._outcomes_collected: dict[RangeId, Timestamp] = {}
@@ -88,10 +88,10 @@ class GarbageCollector:
             for replica in list(self._node.store.leaders()):
                 for span in retired:
                     await self._clear(replica, span)
-                for make in (self._versions, self._outcomes):
+                for make_command in (self._versions, self._outcomes):
                     # A clock that is ahead would remove versions that every snapshot needs (T1).
                     if replica.leaseholder is not None and self._node.clock.within_bound():
-                        command = make(replica.leaseholder, self._node.env.time.wall_us())
+                        command = make_command(replica.leaseholder, self._node.env.time.wall_us())
                         if command is not None:
                             await self._collect(replica, command)
         finally:
@@ -100,8 +100,8 @@ class GarbageCollector:
     async def _protect_snapshots(self) -> None:
         """Protect the oldest snapshot that this node's sessions share, once it is half as old as versions are kept."""
         node = self._node
-        old = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us // 2))
-        oldest = min((at for at in node.sql.shared_snapshots() if at < old), default=0)
+        cutoff = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us // 2))
+        oldest = min((at for at in node.sql.shared_snapshots() if at < cutoff), default=0)
         if oldest == self._protected:
             return
         own = ProtectedTimestamps(node, f"snapshots of node {node.identity.node}")
@@ -110,7 +110,7 @@ class GarbageCollector:
                 self._protected = None
                 if oldest:
                     await own.add(ProtectedTimestamp(Timestamp(oldest), ()))
-                await own.release(0, (oldest or old) - 1)
+                await own.release(0, (oldest or cutoff) - 1)
                 self._protected = oldest
 
     async def _read_holds(self) -> list[ProtectedTimestamp] | None:
@@ -139,32 +139,42 @@ class GarbageCollector:
         if holder is None or not self._node.clock.within_bound():
             return
         state = holder.state
-        here = holder.state.descriptor
-        start = max(span.start, here.start)
-        end = min(span.end, here.end)
-        if start >= end or span.at >= (threshold := self._threshold(here, self._node.env.time.wall_us())):
+        descriptor = holder.state.descriptor
+        start = max(span.start, descriptor.start)
+        end = min(span.end, descriptor.end)
+        if start >= end or span.at >= (
+            threshold := self._threshold(descriptor, self._node.env.time.wall_us())
+        ):
             return
         if next(self._node.engine.iterate(*data_span(start, end)), None) is not None:
-            if await self._apply(replica, ClearCommand(holder.term, here.generation, threshold, start, end)):
+            if await self._apply(
+                replica, ClearCommand(holder.term, descriptor.generation, threshold, start, end)
+            ):
                 state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
 
-    def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
+    def _threshold(self, descriptor: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the GC threshold. Versions that a job reads stay, and those kept for the next incremental backup stay
         up to a limit. While the protected timestamps are unknown, all versions stay that they could protect."""
         limits = self._node.limits
         now_us = min(now_us, self._holds_read_us)
-        usual, least = (
+        ttl_threshold, backup_threshold = (
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
         )
         if self._holds is None:
-            return Timestamp(0) if self._node.version_in_use >= Since.JOBS else min(usual, least)
-        holds = (hold for hold in self._holds if hold.job_id or hold.at >= least)
-        return min([usual, *(hold.at for hold in holds if hold.covers(here.start, here.end))])
+            return (
+                Timestamp(0)
+                if self._node.version_in_use >= Since.JOBS
+                else min(ttl_threshold, backup_threshold)
+            )
+        holds = (hold for hold in self._holds if hold.job_id or hold.at >= backup_threshold)
+        return min(
+            [ttl_threshold, *(hold.at for hold in holds if hold.covers(descriptor.start, descriptor.end))]
+        )
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
         """Note that a batch has applied. `effect.resume` is where the next one begins."""
-        if self._awaited is not None:
-            range_id, command, waiter = self._awaited
+        if self._pending_batch is not None:
+            range_id, command, waiter = self._pending_batch
             if range_id == replica.range_id and command == effect.command and not waiter.done():
                 waiter.set_result(effect)
 
@@ -187,52 +197,69 @@ class GarbageCollector:
     async def _apply(self, replica: Replica, command: Command) -> Effect | None:
         """Propose a batch and return its effect, or None if it was not applied as proposed."""
         waiter: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
-        self._awaited = (replica.range_id, command, waiter)
+        self._pending_batch = (replica.range_id, command, waiter)
         try:
             self._node.store.propose(replica, command)
-            async with asyncio.timeout(PIECE_S):
+            async with asyncio.timeout(BATCH_TIMEOUT_S):
                 effect = await waiter
         except TxndbError as error:
-            self._node.env.event(f"gc of range {replica.range_id} waits: {error.message}")
+            self._node.env.event(
+                f"garbage collection of range {replica.range_id} is postponed: {error.message}"
+            )
             return None
         except TimeoutError:
             return None
         finally:
-            self._awaited = None
+            self._pending_batch = None
         return effect if effect.verdict is Verdict.APPLIED else None
 
     def _versions(self, leaseholder: Leaseholder, now_us: int) -> GcCommand | None:
         """Make the command that collects versions, if a walk is due."""
         state = leaseholder.state
-        here = leaseholder.state.descriptor
-        threshold = self._threshold(here, now_us)
+        descriptor = leaseholder.state.descriptor
+        threshold = self._threshold(descriptor, now_us)
         period_us = self._node.limits.versions_us // ROUNDS_PER_TTL
-        generation, known = self._collected.get(here.range_id, (0, Timestamp(0)))
-        if generation == here.generation and state.max_applied_ts < known:
+        generation, collected_ts = self._collected.get(descriptor.range_id, (0, Timestamp(0)))
+        if generation == descriptor.generation and state.max_applied_ts < collected_ts:
             return None
-        if threshold - self._begun.setdefault(here.range_id, state.gc_threshold) < make_timestamp(period_us):
+        if threshold - self._walk_thresholds.setdefault(
+            descriptor.range_id, state.gc_threshold
+        ) < make_timestamp(period_us):
             return None
-        self._begun[here.range_id] = threshold
+        self._walk_thresholds[descriptor.range_id] = threshold
         # The first period of a new cluster only sets the thresholds.
         is_new = not state.gc_threshold and self._node.env.time.monotonic_us() < self._started_us + period_us
-        end = here.start if is_new else here.end
+        end = descriptor.start if is_new else descriptor.end
         return GcCommand(
-            leaseholder.term, here.generation, threshold, here.start, end, ROWS_MAX, EXAMINED_MAX
+            term=leaseholder.term,
+            generation=descriptor.generation,
+            threshold=threshold,
+            start=descriptor.start,
+            end=end,
+            rows_max=ROWS_MAX,
+            examined_max=EXAMINED_MAX,
         )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:
         """Make the command that collects outcomes. It spares attempts that hold locks here: they may still commit
         (M6)."""
-        here = leaseholder.state.descriptor
+        descriptor = leaseholder.state.descriptor
         ttl_us = self._node.options.outcome_ttl_us
         before = make_timestamp(max(0, now_us - ttl_us))
-        known = self._outcomes_collected.get(here.range_id)
-        if known is not None and before - known < make_timestamp(ttl_us):
+        collected_ts = self._outcomes_collected.get(descriptor.range_id)
+        if collected_ts is not None and before - collected_ts < make_timestamp(ttl_us):
             return None
-        if next(self._node.engine.iterate(*keys.outcome_span(here.start, here.end)), None) is None:
+        if (
+            next(self._node.engine.iterate(*keys.outcome_span(descriptor.start, descriptor.end)), None)
+            is None
+        ):
             return None
-        oldest = min((attempt_start(AttemptId(a)) for a in leaseholder.locks.entries), default=before)
+        oldest = min(
+            (attempt_start(AttemptId(attempt)) for attempt in leaseholder.locks.entries), default=before
+        )
         before = max(min(before, oldest), make_timestamp(max(0, now_us - ttl_us * OUTCOME_TTLS_MAX)))
-        if known is not None and before <= known:
+        if collected_ts is not None and before <= collected_ts:
             return None
-        return OutcomeGcCommand(leaseholder.term, here.generation, before, here.start, here.end, ROWS_MAX)
+        return OutcomeGcCommand(
+            leaseholder.term, descriptor.generation, before, descriptor.start, descriptor.end, ROWS_MAX
+        )

@@ -44,23 +44,25 @@ class RangeIndex:
 
     async def _write(self, descriptors: list[RangeDescriptor]) -> None:
         async def write(txn: Txn) -> None:
-            rows = await txn.get([meta_key(one.end) for one in descriptors], Lock.EXCLUSIVE)
-            for row, one in sorted(zip(rows, descriptors, strict=True), key=lambda each: each[1].generation):
-                if row is None or _is_older(row, one):
-                    await _put(txn, one)
+            rows = await txn.get([meta_key(descriptor.end) for descriptor in descriptors], Lock.EXCLUSIVE)
+            for row, descriptor in sorted(
+                zip(rows, descriptors, strict=True), key=lambda pair: pair[1].generation
+            ):
+                if row is None or _is_older(row, descriptor):
+                    await _put_descriptor(txn, descriptor)
             await txn.commit()
 
         try:
             with suppress(UnavailableError, RetryError, OutcomeUnknownError):  # they stay pending
                 await run(self._node, write, attempts_max=ATTEMPTS_MAX)
-                for one in descriptors:
-                    if self.due.get(one.range_id) == one:
-                        del self.due[one.range_id]
+                for descriptor in descriptors:
+                    if self.due.get(descriptor.range_id) == descriptor:
+                        del self.due[descriptor.range_id]
         finally:
             self._writing = False
 
 
-async def _put(txn: Txn, descriptor: RangeDescriptor) -> None:
+async def _put_descriptor(txn: Txn, descriptor: RangeDescriptor) -> None:
     txn.put(meta_key(descriptor.end), encode_descriptor(descriptor))
     if descriptor.neighbour:  # delete the entries of boundaries that merges removed
         async for rows in txn.scan(meta_key(descriptor.start) + b"\0", meta_key(descriptor.end)):

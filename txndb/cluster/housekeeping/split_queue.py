@@ -55,7 +55,7 @@ class SplitQueue:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._scan_backoff = ScanBackoff()
-        self._zones = node.policy
+        self._last_policy = node.policy
         self._measuring = False
         self._newcomer: tuple[Replica, NodeId] | None = None
         """The range that last got a new replica, and that replica's node."""
@@ -64,7 +64,7 @@ class SplitQueue:
         """Start the work that is due: measuring ranges, and adding one replica."""
         if self._scan_backoff.skips(self._node.store):
             return
-        short: list[tuple[int, int, Replica]] = []
+        under_replicated: list[tuple[int, int, Replica]] = []
         due = False
         for replica in self._node.store.leaders():
             state = replica.state
@@ -78,11 +78,11 @@ class SplitQueue:
             ):
                 # Groups of two come first, because they tolerate no failure. Range 1 is last among equals: while it
                 # waits for a new replica, no node can join.
-                short.append((-len(state.descriptor.replicas), -replica.range_id, replica))
+                under_replicated.append((-len(state.descriptor.replicas), -replica.range_id, replica))
         if due and not self._measuring:
             self._measuring = True
             self._node.spawn(self._measure_all(), "sizes")
-        for _, _, replica in sorted(short, key=lambda each: each[:2]):
+        for _, _, replica in sorted(under_replicated, key=lambda entry: entry[:2]):
             if not self._new_replica_caught_up() or self._add_replica(replica):
                 return
 
@@ -104,11 +104,11 @@ class SplitQueue:
         state = replica.state
         if state is None or state.measured_bytes > SNAPSHOT_BYTES_MAX // 2:
             return False
-        held = state.descriptor.nodes()
+        holders = state.descriptor.nodes()
         # A voter that cannot answer yet would keep its own admission from being committed.
-        able = [peer for peer in node.live_peers if peer in node.introduced and peer not in held]
-        peer = min(able, default=None)
-        if peer is None or any(each != node.node and each not in node.live_peers for each in held):
+        candidates = [peer for peer in node.live_peers if peer in node.introduced and peer not in holders]
+        peer = min(candidates, default=None)
+        if peer is None or any(holder != node.node and holder not in node.live_peers for holder in holders):
             return False
         with contextlib.suppress(NotLeader, ProposalDropped):
             # The lease has moved, or the previous change is not committed yet. The next round checks again.
@@ -129,7 +129,9 @@ class SplitQueue:
 
     def _next_due(self) -> Replica | None:
         leaders = self._node.store.leaders()
-        due = (r for r in leaders if r.state is not None and r.state.unmeasured_bytes >= 0)
+        due = (
+            leader for leader in leaders if leader.state is not None and leader.state.unmeasured_bytes >= 0
+        )
         return next((replica for replica in due if self._may_split(replica)), None)
 
     def _may_split(self, replica: Replica) -> bool:
@@ -145,11 +147,11 @@ class SplitQueue:
         """Measure again the ranges that may be too large for their zones now."""
         for slot in self._node.store.slots.values():
             state = slot.replica.state
-            if state is not None and self._zones.zone_at(
+            if state is not None and self._last_policy.zone_at(
                 state.descriptor.start
             ).range_max_bytes > self._bytes_max(state):
                 state.unmeasured_bytes = 0
-        self._zones = self._node.policy
+        self._last_policy = self._node.policy
 
     def _bytes_max(self, state: RangeState) -> int:
         return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
@@ -160,26 +162,27 @@ class SplitQueue:
         above = max(state.descriptor.start, META_END)
         cut: bytes | None
         if (estimate := state.sketch.estimate(bytes_max, above)) is not None:
-            size, weight, cut = estimate[0], *estimate
+            weight, cut = estimate
+            size = weight
         else:
             size, weight, cut = await self._measure(state, bytes_max)
         if weight > bytes_max and cut is not None:
             await self.split(cut, mergeable=True)
             return
         # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
-        rest = size if weight > bytes_max else max(bytes_max - weight, max(size, bytes_max) // 8)
+        headroom_bytes = size if weight > bytes_max else max(bytes_max - weight, max(size, bytes_max) // 8)
         state.measured_bytes = size
         state.size_bytes = size
-        state.unmeasured_bytes = -rest
+        state.unmeasured_bytes = -headroom_bytes
 
     async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, int, bytes | None]:
         """Return a range's size and weight, or enough of them to decide on a split, and the user key nearest to the
         middle. All versions of a row stay together, and the meta index is never split."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
-        here = state.descriptor
+        descriptor = state.descriptor
         sketch = SizeSketch()
-        state.sketch = sketch  # it gets what is written during the scan
+        state.sketch = sketch  # it records the writes made during the scan
         discount = OLD_VERSION_DISCOUNT if self._node.version_in_use >= Since.STREAMED_SNAPSHOTS else 1
         size = 0
         weight = 0
@@ -195,15 +198,17 @@ class SplitQueue:
                     mark_at = (len(marks) + 1) * bytes_max // MARKS
                     if weight > 2 * bytes_max:
                         break
-            size += (pair := len(key) + len(value))
-            weight += pair // discount if row == (row := key[:-8]) else pair
+            size += (pair_bytes := len(key) + len(value))
+            weight += pair_bytes // discount if row == (row := key[:-8]) else pair_bytes
             if size > pause_at or not count % STEP_PAIRS:
                 pause_at = size + STEP_BYTES
                 await asyncio.sleep(STEP_PAUSE_S)
-        if weight <= 2 * bytes_max and state.descriptor.end == here.end:
+        if weight <= 2 * bytes_max and state.descriptor.end == descriptor.end:
             sketch.unplaced_bytes += size - UNKNOWN
-            for (begins, key), (ends, _) in pairwise([(0, here.start), *marks, (weight, b"")]):
-                sketch.place(key, ends - begins)
+            for (start_weight, key), (end_weight, _) in pairwise(
+                [(0, descriptor.start), *marks, (weight, b"")]
+            ):
+                sketch.place(key, end_weight - start_weight)
         nearest = min(marks, key=lambda mark: abs(mark[0] - weight // 2), default=None)
         return size, weight, nearest[1] if nearest is not None else None
 
@@ -212,8 +217,8 @@ class SplitQueue:
         node = self._node
         deadline_us = node.sender.deadline_us()
         if (await node.sender.route(cut, deadline_us)).start == cut:
-            found = (await node.sender.describe(cut, deadline_us, measure=False)).descriptor
-            if found.start == cut and (mergeable or not found.mergeable):
+            existing = (await node.sender.describe(cut, deadline_us, measure=False)).descriptor
+            if existing.start == cut and (mergeable or not existing.mergeable):
                 return
         right_id = await self._new_range_id()
         while True:
@@ -223,10 +228,13 @@ class SplitQueue:
                 return
             if not isinstance(response, api.Moved):
                 raise UnavailableError(f"the leaseholder answered {type(response).__name__} to a split")
-            if any(right_id <= one.merged_id_max for one in response.descriptors):
+            if any(right_id <= descriptor.merged_id_max for descriptor in response.descriptors):
                 right_id = await self._new_range_id()
 
     async def _new_range_id(self) -> RangeId:
         """Allocate a range id above all known ones: the counter may have lost commits in a recovery (G13)."""
-        known = (max(one.range_id, one.merged_id_max) for one in self._node.sender.cache.descriptors())
-        return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known, default=1) + 1))
+        known_ids = (
+            max(descriptor.range_id, descriptor.merged_id_max)
+            for descriptor in self._node.sender.cache.descriptors()
+        )
+        return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known_ids, default=1) + 1))

@@ -24,7 +24,7 @@ NO_NODE: Final = NodeId(0)
 TIERS_MAX: Final = 6
 MARGIN_PERCENT: Final = 5
 LOAD_MIN: Final = 200
-"""Requests a second by which two nodes must differ for a lease to move because of it."""
+"""The smallest difference in load between two nodes, in requests a second, for which a lease moves."""
 
 
 class NodeView(msgspec.Struct):
@@ -35,7 +35,7 @@ class NodeView(msgspec.Struct):
     live: bool = False
     dead: bool = False
     leaving: bool = False
-    takes: bool = False
+    is_eligible: bool = False
     """Whether it may be given replicas and leases."""
     receiving: bool = False
     replicas: int = 0
@@ -68,7 +68,7 @@ class ReplicaChange(NamedTuple):
 def penalty(voters: Sequence[NodeView], zone: Zone) -> tuple[int, ...]:
     """Score a set of voters. Lower is better."""
     unmet = sum(
-        max(0, (count or len(voters)) - sum(meets(one.locality, demands) for one in voters))
+        max(0, (count or len(voters)) - sum(meets(voter.locality, demands) for voter in voters))
         for demands, count in zone.constraints
     )
     crowding = (
@@ -78,13 +78,19 @@ def penalty(voters: Sequence[NodeView], zone: Zone) -> tuple[int, ...]:
         )
         for tiers in range(1, TIERS_MAX + 1)
     )
-    sharing = len(voters) - len({one.machine for one in voters})
-    return (sum(one.dead for one in voters), sum(one.leaving for one in voters), sharing, unmet, *crowding)
+    sharing = len(voters) - len({voter.machine for voter in voters})
+    return (
+        sum(voter.dead for voter in voters),
+        sum(voter.leaving for voter in voters),
+        sharing,
+        unmet,
+        *crowding,
+    )
 
 
 def fits(new: NodeView, staying: Sequence[NodeView]) -> bool:
-    """Return whether a node may hold a replica beside these (G16)."""
-    return all(one.machine != new.machine for one in staying)
+    """Return whether `new` is on a different machine from all the voters that stay (G16)."""
+    return all(voter.machine != new.machine for voter in staying)
 
 
 def is_uneven(more: int, fewer: int) -> bool:
@@ -98,49 +104,60 @@ def choose_change(
     """The next step for a range with these voters; `others` are the nodes that might be added."""
     if not _has_quorum(voters):
         return None
-    able = [one for one in _best_of_each_locality(others) if zone.admits(one.locality)]
+    candidates = [view for view in _best_of_each_locality(others) if zone.admits(view.locality)]
     if len(voters) > zone.num_replicas:
-        out = min(
-            voters, key=lambda one: (one.live, penalty(_other_voters(voters, one), zone), -one.replicas)
+        removed = min(
+            voters, key=lambda view: (view.live, penalty(_other_voters(voters, view), zone), -view.replicas)
         )
-        return ReplicaChange(Reason.ZONE, NO_NODE, out.node)
-    addable = [one for one in able if fits(one, voters)]
-    if addable and len(voters) < zone.num_replicas and not any(one.dead for one in voters):
-        best = min(addable, key=lambda one: (penalty([*voters, one], zone), one.replicas))
+        return ReplicaChange(Reason.ZONE, NO_NODE, removed.node)
+    addable = [view for view in candidates if fits(view, voters)]
+    if addable and len(voters) < zone.num_replicas and not any(view.dead for view in voters):
+        best = min(addable, key=lambda view: (penalty([*voters, view], zone), view.replicas))
         return ReplicaChange(Reason.REPAIR, best.node, NO_NODE)
-    return _choose_swap(voters, able, zone, balance)
+    return _choose_swap(voters, candidates, zone, balance=balance)
 
 
 def _best_of_each_locality(nodes: Sequence[NodeView]) -> list[NodeView]:
     """Return the emptiest node of each locality that takes replicas. One that is receiving a replica comes last, so
     that many leaders do not queue at the same node. Among equals the first wins."""
     best: dict[tuple[str, ...], NodeView] = {}
-    for one in sorted((one for one in nodes if one.takes), key=lambda one: (one.receiving, one.replicas)):
-        best.setdefault(one.locality, one)
+    for view in sorted(
+        (view for view in nodes if view.is_eligible), key=lambda view: (view.receiving, view.replicas)
+    ):
+        best.setdefault(view.locality, view)
     return list(best.values())
 
 
 def _choose_swap(
-    voters: Sequence[NodeView], able: Sequence[NodeView], zone: Zone, balance: bool
+    voters: Sequence[NodeView], candidates: Sequence[NodeView], zone: Zone, *, balance: bool
 ) -> ReplicaChange | None:
-    def after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], bool, int]:
-        out, new = swap
-        return penalty([*_other_voters(voters, out), new], zone), new.receiving, new.replicas - out.replicas
+    def score_after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], bool, int]:
+        removed, added = swap
+        return (
+            penalty([*_other_voters(voters, removed), added], zone),
+            added.receiving,
+            added.replicas - removed.replicas,
+        )
 
-    swaps = [(out, new) for out in voters for new in able if fits(new, _other_voters(voters, out))]
+    swaps = [
+        (removed, added)
+        for removed in voters
+        for added in candidates
+        if fits(added, _other_voters(voters, removed))
+    ]
     if not swaps:
         return None
-    out, new = min(swaps, key=after)
-    if out.dead or out.leaving:
-        return ReplicaChange(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
-    if not all(one.live for one in voters):
+    removed, added = min(swaps, key=score_after)
+    if removed.dead or removed.leaving:
+        return ReplicaChange(Reason.REPAIR if removed.dead else Reason.DECOMMISSION, added.node, removed.node)
+    if not all(voter.live for voter in voters):
         return None  # a silent node may be back in a moment (G10)
-    before = penalty(voters, zone)
-    then = after((out, new))[0]
-    if then < before:
-        return ReplicaChange(Reason.ZONE, new.node, out.node)
-    if balance and then == before and is_uneven(out.replicas, new.replicas):
-        return ReplicaChange(Reason.BALANCE, new.node, out.node)
+    penalty_before = penalty(voters, zone)
+    penalty_after = score_after((removed, added))[0]
+    if penalty_after < penalty_before:
+        return ReplicaChange(Reason.ZONE, added.node, removed.node)
+    if balance and penalty_after == penalty_before and is_uneven(removed.replicas, added.replicas):
+        return ReplicaChange(Reason.BALANCE, added.node, removed.node)
     return None
 
 
@@ -148,10 +165,10 @@ def change_towards(
     voters: Sequence[NodeView], wanted: Sequence[NodeView], leader: NodeId
 ) -> ReplicaChange | None:
     """Return the next step towards exactly these nodes. The leader moves last, as its successor must start over."""
-    new = [one for one in wanted if one not in voters]
-    out = sorted((one for one in voters if one not in wanted), key=lambda one: one.node == leader)
-    swaps = [(old, one) for old in out for one in new if fits(one, _other_voters(voters, old))]
-    if not swaps or not all(one.takes for one in wanted):
+    to_add = [view for view in wanted if view not in voters]
+    to_remove = sorted((view for view in voters if view not in wanted), key=lambda view: view.node == leader)
+    swaps = [(old, view) for old in to_remove for view in to_add if fits(view, _other_voters(voters, old))]
+    if not swaps or not all(view.is_eligible for view in wanted):
         return None
     return ReplicaChange(Reason.MERGE, swaps[0][1].node, swaps[0][0].node)
 
@@ -161,36 +178,41 @@ def choose_leader(
 ) -> NodeView | None:
     """Choose the voter that should take over the lease of a range with this load, if any."""
 
-    def rank(one: NodeView) -> int:
+    def rank(view: NodeView) -> int:
         preferred = (
-            place for place, demands in enumerate(zone.lease_preferences) if meets(one.locality, demands)
+            place for place, demands in enumerate(zone.lease_preferences) if meets(view.locality, demands)
         )
         return next(preferred, len(zone.lease_preferences))
 
-    able = sorted((one for one in others if one.takes), key=lambda one: (rank(one), one.leases, one.load))
-    if able and (not me.takes or rank(able[0]) < rank(me)):
-        return able[0]
-    for one in able if balance else ():
-        if rank(one) == rank(me):
-            if is_uneven(me.leases, one.leases) and not _should_shed(one.load + load, me.load - load, load):
-                return one
-            if one.leases <= me.leases and _should_shed(me.load, one.load, load):
-                return one
+    candidates = sorted(
+        (view for view in others if view.is_eligible), key=lambda view: (rank(view), view.leases, view.load)
+    )
+    if candidates and (not me.is_eligible or rank(candidates[0]) < rank(me)):
+        return candidates[0]
+    for view in candidates if balance else ():
+        if rank(view) == rank(me):
+            if is_uneven(me.leases, view.leases) and not _should_shed(view.load + load, me.load - load, load):
+                return view
+            if view.leases <= me.leases and _should_shed(me.load, view.load, load):
+                return view
     return None
 
 
-def _should_shed(mine: int, theirs: int, load: int) -> bool:
+def _should_shed(source_load: int, target_load: int, range_load: int) -> bool:
     """Whether a node is much busier than another, and moving this load takes a good part of the difference away."""
-    difference = mine - theirs
-    return difference > max(LOAD_MIN, mine * 3 // 5) and difference // 20 < load < difference * 2 // 3
+    difference = source_load - target_load
+    return (
+        difference > max(LOAD_MIN, source_load * 3 // 5)
+        and difference // 20 < range_load < difference * 2 // 3
+    )
 
 
-def _other_voters(voters: Sequence[NodeView], out: NodeView) -> list[NodeView]:
-    return [one for one in voters if one is not out]
+def _other_voters(voters: Sequence[NodeView], excluded: NodeView) -> list[NodeView]:
+    return [voter for voter in voters if voter is not excluded]
 
 
 def _has_quorum(voters: Sequence[NodeView]) -> bool:
-    return majority_value([one.live for one in voters]) > 0
+    return majority_value([voter.live for voter in voters]) > 0
 
 
 def views_of(nodes: Sequence[NodeId], views: Mapping[NodeId, NodeView]) -> list[NodeView]:

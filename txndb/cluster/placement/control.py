@@ -32,43 +32,50 @@ class Control:
 
     def settings(self, name: str = "") -> list[tuple[str, str]]:
         kinds = {name: kind_of(SETTINGS, name)} if name else SETTINGS
-        return [(one, kind.show(getattr(self._node.policy.settings, one))) for one, kind in kinds.items()]
+        return [
+            (setting, kind.show(getattr(self._node.policy.settings, setting)))
+            for setting, kind in kinds.items()
+        ]
 
     async def set_setting(self, name: str, text: str | None) -> None:
         kind_of(SETTINGS, name)
-        given = {name: getattr(ClusterSettings(), name) if text is None else read_value(SETTINGS, name, text)}
+        values = {
+            name: getattr(ClusterSettings(), name) if text is None else read_value(SETTINGS, name, text)
+        }
         await self._placement.keeper.change(
-            lambda policy: replace(policy, settings=replace(policy.settings, **given))
+            lambda policy: replace(policy, settings=replace(policy.settings, **values))
         )
 
     async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
         options = options or dict.fromkeys(ZONE_OPTIONS)
-        given: dict[str, Any] = {}
+        values: dict[str, Any] = {}
         for name, text in options.items():
             kind_of(ZONE_OPTIONS, name)
-            given[name] = getattr(Zone(), name) if text is None else read_value(ZONE_OPTIONS, name, text)
-        self._check_satisfiable(Zone(**given))
+            values[name] = getattr(Zone(), name) if text is None else read_value(ZONE_OPTIONS, name, text)
+        self._check_satisfiable(Zone(**values))
 
         def change(policy: Policy) -> Policy:
             if not table_id:
-                return _checked(replace(policy, default=replace(policy.default, **given)))
+                return _check_replica_counts(replace(policy, default=replace(policy.default, **values)))
             tables = dict(policy.tables)
             before = tables.pop(table_id, TableZone(Zone(), ()))
             own = tuple(sorted(name for name in {*before.own, *options} if options.get(name, "") is not None))
             if own:
-                tables[table_id] = TableZone(replace(before.zone, **given), own)
-            return _checked(replace(policy, tables=tables))
+                tables[table_id] = TableZone(replace(before.zone, **values), own)
+            return _check_replica_counts(replace(policy, tables=tables))
 
         await self._placement.keeper.change(change)
         zone = self._node.policy.zone_of(table_id)
         views = self._placement.store_pool.views().values()
-        count = len({view.machine for view in views if not view.leaving and zone.admits(view.locality)})
-        short = count < zone.num_replicas and any(
+        machine_count = len(
+            {view.machine for view in views if not view.leaving and zone.admits(view.locality)}
+        )
+        lacks_machines = machine_count < zone.num_replicas and any(
             options.get(name) for name in ("num_replicas", "constraints")
         )
         return (
-            f"the cluster has nodes for only {count} of the zone's {zone.num_replicas} replicas"
-            if short
+            f"the cluster has nodes for only {machine_count} of the zone's {zone.num_replicas} replicas"
+            if lacks_machines
             else ""
         )
 
@@ -98,19 +105,23 @@ class Control:
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         sender = self._node.sender
         views = self._placement.store_pool.views()
-        found = []
+        shapes = []
         while start < end:
-            told = await sender.describe(start, sender.deadline_us(), measure=False)
-            found.append(shape_of(told.descriptor, node_of(told.leaseholder), self._node.policy, views))
-            start = told.descriptor.end
-        return found
+            description = await sender.describe(start, sender.deadline_us(), measure=False)
+            shapes.append(
+                shape_of(description.descriptor, node_of(description.leaseholder), self._node.policy, views)
+            )
+            start = description.descriptor.end
+        return shapes
 
     async def unsplit(self, keys: Sequence[bytes]) -> None:
         must_be_upgraded(self._node)
         sender = self._node.sender
         for key in keys:
             deadline_us = sender.deadline_us()
-            while isinstance(await sender.send(key, api.SetMergeable(key, True), deadline_us), api.Moved):
+            while isinstance(
+                await sender.send(key, api.SetMergeable(key, mergeable=True), deadline_us), api.Moved
+            ):
                 continue
 
     def follower_timestamp(self) -> Timestamp:
@@ -120,11 +131,12 @@ class Control:
         return await self._follower_reads.newest(spans)
 
 
-def _checked(policy: Policy) -> Policy:
+def _check_replica_counts(policy: Policy) -> Policy:
+    """Return the policy. Raises 22023 if a zone's constraints ask for more replicas than the zone has."""
     for zone in map(policy.zone_of, (0, *policy.tables)):
         if (count := sum(count for _, count in zone.constraints)) > zone.num_replicas:
             raise sql_error(
                 SqlState.INVALID_PARAMETER_VALUE,
-                f"constraints would name {count} replicas where num_replicas is {zone.num_replicas}",
+                f"constraints would require {count} replicas, but num_replicas is {zone.num_replicas}",
             )
     return policy

@@ -49,36 +49,49 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     work: list[RangeOperation]
 
 
-def held_of(replica: Replica) -> ReplicaReport:
+def report_replica(replica: Replica) -> ReplicaReport:
     """Describe a replica's current state."""
-    held = ReplicaReport(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
+    report = ReplicaReport(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
     if (state := replica.state) is not None:
-        held.descriptor = state.descriptor
-        held.applied = state.applied_index
-        held.closed_ts = state.closed_ts
-        held.size_bytes = state.size_bytes
+        report.descriptor = state.descriptor
+        report.applied = state.applied_index
+        report.closed_ts = state.closed_ts
+        report.size_bytes = state.size_bytes
     if replica.leaseholder is not None:
-        held.leads = True
-        held.load = replica.leaseholder.meter.load
-    return held
+        report.leads = True
+        report.load = replica.leaseholder.meter.load
+    return report
 
 
 async def collect_inventories(node: NodeRole) -> list[Inventory]:
     """Return the inventories of the members that answer."""
-    asked = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
-    answers = await gather([node.member_calls.ask(one, SUBJECT, True, Inventory) for one in sorted(asked)])
+    members = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
+    answers = await gather(
+        [
+            node.member_calls.ask(member, SUBJECT, question=True, answer=Inventory)
+            for member in sorted(members)
+        ]
+    )
     return [answer for answer in answers if answer is not None]
 
 
-def ranges_of(stock: list[Inventory], known: list[RangeDescriptor]) -> list[RangeDescriptor]:
-    """The newest descriptors among those held and those `known`, in key order."""
+def ranges_of(inventories: list[Inventory], known: list[RangeDescriptor]) -> list[RangeDescriptor]:
+    """Return the newest descriptors from the inventories and from `known`, in key order."""
     cache = RangeCache()
-    held = [one.descriptor for part in stock for one in part.held if one.descriptor is not None]
-    for descriptor in sorted([*held, *known], key=lambda one: -one.generation):
+    reported = [
+        report.descriptor
+        for inventory in inventories
+        for report in inventory.held
+        if report.descriptor is not None
+    ]
+    for descriptor in sorted([*reported, *known], key=lambda candidate: -candidate.generation):
         cache.insert(descriptor)
     return cache.descriptors()
 
 
 def cover_all(ranges: list[RangeDescriptor]) -> bool:
     """Return whether the ranges cover the whole key space."""
-    return [KEY_MIN, *(one.end for one in ranges)] == [*(one.start for one in ranges), KEY_MAX]
+    return [KEY_MIN, *(descriptor.end for descriptor in ranges)] == [
+        *(descriptor.start for descriptor in ranges),
+        KEY_MAX,
+    ]

@@ -37,15 +37,15 @@ def stored_policy(engine: Engine) -> Policy | None:
     return None if value is None else decode_policy(value)
 
 
-def newer_of(one: Policy, other: Policy) -> Policy:
+def newer_of(first: Policy, second: Policy) -> Policy:
     """Return the newer policy, plus the members that the other refuses: quorum recovery refuses some locally (G13)."""
-    older, newer = (other, one) if one.version >= other.version else (one, other)
-    lost = {
+    older, newer = (second, first) if first.version >= second.version else (first, second)
+    refused = {
         node: stage
         for node, stage in older.stages.items()
         if stage >= DecommissionStage.REFUSED > newer.stage(node)
     }
-    return replace(newer, stages=newer.stages | lost) if lost else newer
+    return replace(newer, stages=newer.stages | refused) if refused else newer
 
 
 class PolicyKeeper:
@@ -69,9 +69,9 @@ class PolicyKeeper:
             self._row = row
             self.learn(decode_policy(row))
 
-    def learn(self, told: Policy) -> None:
+    def learn(self, received: Policy) -> None:
         """Adopt a policy if it is newer."""
-        policy = newer_of(self.policy, told)
+        policy = newer_of(self.policy, received)
         if policy is not self.policy:
             self.policy = policy
             batch = WriteBatch()
@@ -107,6 +107,6 @@ def must_be_upgraded(node: NodeRole) -> None:
     if node.version_in_use < Since.PLACEMENT:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-            "this needs cluster version 3",
+            "this operation needs cluster version 3",
             hint="Finish the upgrade of all nodes first.",
         )

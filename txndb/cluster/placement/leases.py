@@ -24,38 +24,40 @@ def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, No
     me = views[node.node]
     policy = node.policy
     now_us = node.env.time.monotonic_us()
-    held = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
-    moved = 0
-    content: set[object] = set()
-    for holder, replica in sorted(held, key=lambda each: (each[0].meter.load, -each[1].range_id)):
-        here = holder.state.descriptor
+    leases = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
+    moved_count = 0
+    well_placed: set[object] = set()
+    for holder, replica in sorted(leases, key=lambda lease: (lease[0].meter.load, -lease[1].range_id)):
+        descriptor = holder.state.descriptor
         load = holder.meter.load
         settled = now_us - holder.meter.since_us > SETTLED_US
-        balance = policy.settings.rebalance and settled and moved <= len(held) // SHARE
-        kind = (here.replicas, zone := policy.zone_at(here.start), load, balance)
-        if kind in content or here.is_changing or not holder.may_change():
+        balance = policy.settings.rebalance and settled and moved_count <= len(leases) // SHARE
+        situation = (descriptor.replicas, zone := policy.zone_at(descriptor.start), load, balance)
+        if situation in well_placed or descriptor.is_changing or not holder.may_change():
             continue
-        others = [one for one in here.nodes() if one != me.node]
+        others = [voter for voter in descriptor.nodes() if voter != me.node]
         successor = choose_leader(me, views_of(others, views), zone, load, balance=balance)
         if successor is None:
-            content.add(kind)
-        elif (not me.takes or not holder.has_long_transaction()) and _hand_over(
+            well_placed.add(situation)
+        elif (not me.is_eligible or not holder.has_long_transaction()) and _transfer_lease(
             node, replica, successor.node
         ):
-            me.leases, successor.leases = me.leases - 1, successor.leases + 1
-            me.load, successor.load = me.load - load, successor.load + load
-            moved += 1
-            if moved >= TRANSFERS_MAX:
+            me.leases -= 1
+            successor.leases += 1
+            me.load -= load
+            successor.load += load
+            moved_count += 1
+            if moved_count >= TRANSFERS_MAX:
                 return
 
 
-def _hand_over(node: NodeRole, replica: Replica, successor: NodeId) -> bool:
+def _transfer_lease(node: NodeRole, replica: Replica, successor: NodeId) -> bool:
     """Transfer a lease, but only to a replica that has caught up: writes would stall until it has."""
     assert replica.state is not None
-    here = replica.state.descriptor
-    target = here.replica_on(successor)
+    descriptor = replica.state.descriptor
+    target = descriptor.replica_on(successor)
     if target is not None and replica.raft.has_caught_up(target):
         with suppress(UnavailableError):
-            node.store.handle(here.range_id, api.TransferLease(here.start, successor), None)
+            node.store.handle(descriptor.range_id, api.TransferLease(descriptor.start, successor), None)
             return True
     return False

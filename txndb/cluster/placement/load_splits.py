@@ -15,14 +15,14 @@ from txndb.ranges.replica import Replica
 SAMPLING_S = 10.0
 """A range must stay busy this long to be split."""
 COLD_SHARE: Final = 10
-"""A range is cold below the load that splits it, divided by this."""
+"""A range is cold if its load is at most `range_split_load` divided by this."""
 COLD_LOAD_MAX: Final = 150
 
 
 def is_cold(node: NodeRole, load: int) -> bool:
     """Whether two ranges with this load are far from being split again."""
-    splitting = node.policy.settings.range_split_load
-    return load <= (splitting // COLD_SHARE if splitting else COLD_LOAD_MAX)
+    split_load = node.policy.settings.range_split_load
+    return load <= (split_load // COLD_SHARE if split_load else COLD_LOAD_MAX)
 
 
 class LoadSplitter:
@@ -30,11 +30,11 @@ class LoadSplitter:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self.cutting: dict[RangeId, str] = {}
+        self.splitting: dict[RangeId, str] = {}
         """The ranges being split, each with the reason."""
 
     def on_time(self, leaders: list[Replica]) -> None:
-        """Called about once a second."""
+        """Start splitting the ranges that are busy or cross a zone boundary. Called about once a second."""
         node = self._node
         now_us = self._node.env.time.monotonic_us()
         boundaries = node.policy.boundaries()
@@ -43,32 +43,36 @@ class LoadSplitter:
             holder = replica.leaseholder
             if holder is None:
                 continue
-            here = holder.state.descriptor
+            descriptor = holder.state.descriptor
             load = holder.meter.read(now_us)
             if load and not is_cold(node, load):
                 holder.meter.warm_us = now_us
-            after = bisect_right(boundaries, here.start)
-            boundary = boundaries[after] if after < len(boundaries) and boundaries[after] < here.end else None
+            position = bisect_right(boundaries, descriptor.start)
+            boundary = (
+                boundaries[position]
+                if position < len(boundaries) and boundaries[position] < descriptor.end
+                else None
+            )
             busy = 0 < load_max < load and bool(node.live_peers)  # a single node has no peer to take a half
-            if (boundary or busy) and here.range_id not in self.cutting:
-                self.cutting[here.range_id] = "zone" if boundary else "load"
-                node.spawn(self._cut(holder, boundary), f"split r{here.range_id}")
+            if (boundary or busy) and descriptor.range_id not in self.splitting:
+                self.splitting[descriptor.range_id] = "zone" if boundary else "load"
+                node.spawn(self._split_range(holder, boundary), f"split r{descriptor.range_id}")
 
-    async def _cut(self, holder: Leaseholder, boundary: bytes | None) -> None:
+    async def _split_range(self, holder: Leaseholder, boundary: bytes | None) -> None:
         range_id = holder.state.range_id
         try:
-            cut = boundary or await self._find_split_key(holder)
-            if cut is not None and holder.serving and not holder.has_long_transaction():
-                await self._node.split_queue.split(cut, mergeable=True)
+            split_key = boundary or await self._find_split_key(holder)
+            if split_key is not None and holder.serving and not holder.has_long_transaction():
+                await self._node.split_queue.split(split_key, mergeable=True)
                 holder.meter.load //= 2
-                self._node.env.event(f"range {range_id} is split ({self.cutting[range_id]})")
+                self._node.env.event(f"range {range_id} is split ({self.splitting[range_id]})")
         finally:
-            del self.cutting[range_id]
+            del self.splitting[range_id]
 
     async def _find_split_key(self, holder: Leaseholder) -> bytes | None:
         has_other_nodes = len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
         holder.meter.begin_sampling(divides_batches=has_other_nodes)
         await asyncio.sleep(SAMPLING_S)
-        cut = holder.meter.cut()
-        still = 0 < self._node.policy.settings.range_split_load < holder.meter.load
-        return cut if still and cut is not None and cut > TABLES else None
+        split_key = holder.meter.cut()
+        is_still_busy = 0 < self._node.policy.settings.range_split_load < holder.meter.load
+        return split_key if is_still_busy and split_key is not None and split_key > TABLES else None

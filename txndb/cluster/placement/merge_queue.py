@@ -1,11 +1,11 @@
 """Merges small, cold ranges into their left neighbours (R2, G7, G14). The right range's leader does it:
 
-1. It moves its replicas to the left's nodes.
-2. It freezes its range, naming the left's generation.
-3. Every node confirms that it holds both, the right frozen, and has synced that. So every replica that applies the
-   merge finds it.
-4. It asks the left to merge, or else to refuse. Either ends that generation, and only the left's log does.
-5. If a later generation of the left still ends where this very range begins, it thaws.
+1. It moves its replicas to the nodes of the left range.
+2. It freezes its range, recording the left range's generation.
+3. Every node confirms that it durably holds both ranges, with the right one frozen. So every replica that applies
+   the merge finds the right range on its node.
+4. It asks the left range to merge, or else to refuse. Both go through the left range's log and end that generation.
+5. If a later generation of the left range still ends where the right range begins, the right range thaws.
 
 A new leader of a frozen range continues with a refusal in step 4.
 """
@@ -33,10 +33,10 @@ from txndb.sql.backup.protected_timestamps import read_holds
 from txndb.txn.recovery import gather
 
 SUBJECT: Final = "neighbours"
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 STEP_US: Final = 500_000
 """The timeout of each step while the right range is frozen, during which its clients wait."""
-ASK_US: Final = 3_000_000
+REQUEST_TIMEOUT_US: Final = 3_000_000
 ALIGN_S: Final = 30.0
 HAND_OVER_S: Final = 2.5
 """A leader that has moved its own replica away reports the alignment this long, so that its successor resumes it."""
@@ -62,20 +62,20 @@ class MergeQueue:
         self._node = node
         self._replicate_queue = replicate_queue
         self.merging: set[RangeId] = set()
-        self._tries: dict[RangeId, tuple[int, int]] = {}
+        self._attempts: dict[RangeId, tuple[int, int]] = {}
         """For each range: the number of merge attempts, and the time of the last."""
         self.merged_count = 0
-        node.member_calls.answer(SUBJECT, HoldsRangesQuery, self._holds)
+        node.member_calls.answer(SUBJECT, HoldsRangesQuery, self._confirm_both_ranges)
 
     def on_time(self, leaders: list[Replica]) -> None:
-        """Called about once a second."""
+        """Resume the merges in progress, or start one that is due. Called about once a second."""
         inherited = self._store_pool.aligned_by_others()
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None or not holder.state.descriptor.mergeable or replica.range_id in self.merging:
                 continue
-            goes_on = holder.state.freeze is not None or replica.range_id in inherited
-            if goes_on or (not self.merging and self._is_due(holder)):
+            is_in_progress = holder.state.freeze is not None or replica.range_id in inherited
+            if is_in_progress or (not self.merging and self._is_due(holder)):
                 self.merging.add(replica.range_id)
                 self._node.spawn(self._run(replica, holder), f"merge r{replica.range_id}")
 
@@ -84,7 +84,7 @@ class MergeQueue:
         state = holder.state
         now_us = self._node.env.time.monotonic_us()
         after_us = policy.settings.range_merge_after
-        (count, tried_us) = self._tries.get(state.range_id, (0, 0))
+        (count, tried_us) = self._attempts.get(state.range_id, (0, 0))
         if not after_us or now_us - holder.meter.warm_us < after_us:
             return False
         if count and now_us - tried_us < max(after_us, PAUSE_US_MIN) << min(count - 1, DOUBLINGS_MAX):
@@ -97,14 +97,14 @@ class MergeQueue:
 
     async def _run(self, replica: Replica, holder: Leaseholder) -> None:
         range_id = replica.range_id
-        self._tries[range_id] = (
-            self._tries.get(range_id, (0, 0))[0] + 1,
+        self._attempts[range_id] = (
+            self._attempts.get(range_id, (0, 0))[0] + 1,
             self._node.env.time.monotonic_us(),
         )
         try:
             with suppress(UnavailableError):
                 if holder.state.freeze is None and await self._merge(holder):
-                    del self._tries[range_id]
+                    del self._attempts[range_id]
                     self.merged_count += 1
                     self._node.env.event(f"range {range_id} is merged into its left neighbour")
                     return
@@ -117,13 +117,18 @@ class MergeQueue:
     async def _merge(self, holder: Leaseholder) -> bool:
         sender = self._node.sender
         state = holder.state
-        found = await self._left_of(state.descriptor, sender.cache.start_before(state.descriptor.start))
-        left = found.descriptor
-        if not await self._fits(
-            found, await sender.describe(state.descriptor.start, sender.deadline_us(ASK_US))
+        left_description = await self._describe_left_neighbour(
+            state.descriptor, sender.cache.start_before(state.descriptor.start)
+        )
+        left = left_description.descriptor
+        if not await self._may_merge(
+            left_description,
+            await sender.describe(state.descriptor.start, sender.deadline_us(REQUEST_TIMEOUT_US)),
         ):
             return False
-        if not await self._align(holder, left) or not await self._all_hold_both(left, state.descriptor):
+        if not await self._align_replicas(holder, left) or not await self._all_hold_both(
+            left, state.descriptor
+        ):
             return False
         if not await self._repeat_until_idle(state.descriptor.start, api.Freeze(left)):
             return False
@@ -132,38 +137,41 @@ class MergeQueue:
             return False
         return await self._repeat_until_idle(left.start, api.Merge(left, right))
 
-    async def _left_of(self, right: RangeDescriptor, key: bytes) -> api.Description:
+    async def _describe_left_neighbour(self, right: RangeDescriptor, key: bytes) -> api.Description:
         """Describe the range that holds the keys just below `right`, searching upwards from `key`."""
         sender = self._node.sender
         while True:
-            found = await sender.describe(key, sender.deadline_us(ASK_US))
-            key = found.descriptor.end
+            description = await sender.describe(key, sender.deadline_us(REQUEST_TIMEOUT_US))
+            key = description.descriptor.end
             if key >= right.start:
-                return found
+                return description
 
-    async def _fits(self, left: api.Description, right: api.Description) -> bool:
+    async def _may_merge(self, left: api.Description, right: api.Description) -> bool:
         """Return whether two ranges may merge. Together they must be far from a split, and a backup must protect both
         or neither, because the result retains only the versions that both have retained."""
         node = self._node
-        one = left.descriptor
-        other = right.descriptor
+        left_range = left.descriptor
+        right_range = right.descriptor
         if (
-            not one.precedes(other)
-            or len(one.replicas) != len(other.replicas)
+            not left_range.precedes(right_range)
+            or len(left_range.replicas) != len(right_range.replicas)
             or not is_cold(node, left.load)
         ):
             return False
-        if left.bytes + right.bytes >= node.policy.zone_at(other.start).range_max_bytes // 2:
+        if left.bytes + right.bytes >= node.policy.zone_at(right_range.start).range_max_bytes // 2:
             return False
         holds = await read_holds(node)
-        return all(hold.covers(one.start, one.end) == hold.covers(other.start, other.end) for hold in holds)
+        return all(
+            hold.covers(left_range.start, left_range.end) == hold.covers(right_range.start, right_range.end)
+            for hold in holds
+        )
 
-    async def _align(self, holder: Leaseholder, left: RangeDescriptor) -> bool:
+    async def _align_replicas(self, holder: Leaseholder, left: RangeDescriptor) -> bool:
         self._replicate_queue.pinned[holder.state.range_id] = left.nodes()
-        for _ in range(int(ALIGN_S / LOOK_S)):
+        for _ in range(int(ALIGN_S / POLL_S)):
             if not holder.serving or left.is_changing or left.may_merge(holder.state.descriptor):
                 break
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         if not holder.serving:
             await asyncio.sleep(HAND_OVER_S)
         return holder.serving and left.may_merge(holder.state.descriptor)
@@ -171,16 +179,21 @@ class MergeQueue:
     async def _all_hold_both(self, left: RangeDescriptor, right: RangeDescriptor) -> bool:
         ask = self._node.member_calls.ask
         return all(
-            await gather([ask(one, SUBJECT, HoldsRangesQuery(left, right), bool) for one in right.nodes()])
+            await gather(
+                [ask(member, SUBJECT, HoldsRangesQuery(left, right), bool) for member in right.nodes()]
+            )
         )
 
-    async def _holds(self, asked: HoldsRangesQuery) -> bool:
+    async def _confirm_both_ranges(self, query: HoldsRangesQuery) -> bool:
         store = self._node.store
-        for _ in range(int(STEP_US / 1e6 / LOOK_S)):
-            if all(store.descriptor_of(one.range_id) == one for one in (asked.left, asked.right)):
+        for _ in range(int(STEP_US / 1e6 / POLL_S)):
+            if all(
+                store.descriptor_of(descriptor.range_id) == descriptor
+                for descriptor in (query.left, query.right)
+            ):
                 await store.sync()
                 return True
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         return False
 
     async def _repeat_until_idle(self, key: bytes, request: api.Freeze | api.Merge) -> bool:
@@ -198,9 +211,11 @@ class MergeQueue:
         if freeze is not None and holder.serving and await self._is_refused(freeze.left, right):
             self._node.store.propose(replica, ThawCommand(holder.term, right.generation))
 
-    async def _is_refused(self, named: RangeDescriptor, right: RangeDescriptor) -> bool:
+    async def _is_refused(self, left_at_freeze: RangeDescriptor, right: RangeDescriptor) -> bool:
         """Return whether the left range's log has advanced without the merge."""
         sender = self._node.sender
-        await sender.send(named.start, api.Merge(named, None), sender.deadline_us(ASK_US))
-        left = (await self._left_of(right, named.start)).descriptor
-        return left.generation > named.generation and left.precedes(right)
+        await sender.send(
+            left_at_freeze.start, api.Merge(left_at_freeze, None), sender.deadline_us(REQUEST_TIMEOUT_US)
+        )
+        left = (await self._describe_left_neighbour(right, left_at_freeze.start)).descriptor
+        return left.generation > left_at_freeze.generation and left.precedes(right)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from txndb.cluster.placement.decommission import Decommissioner
-from txndb.cluster.placement.inventory import SUBJECT, Inventory, RangeOperation, held_of
+from txndb.cluster.placement.inventory import SUBJECT, Inventory, RangeOperation, report_replica
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.leases import spread_leases
 from txndb.cluster.placement.load_splits import LoadSplitter
@@ -25,7 +25,7 @@ from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 from txndb.versions import Since
 
-MEMBERS_A_ROUND: Final = 10
+MEMBERS_PER_SKIPPED_ROUND: Final = 10
 
 
 class Placement:
@@ -34,7 +34,7 @@ class Placement:
     def __init__(self, node: NodeRole, on_policy: Callable[[], None]) -> None:
         self._node = node
         self._on_policy = on_policy
-        self.keeper = PolicyKeeper(node, self._spread_policy)
+        self.keeper = PolicyKeeper(node, self._broadcast_policy)
         self.store_pool = StorePool(node, self.keeper)
         self.replicate_queue = ReplicateQueue(node, self.store_pool)
         self.load_splitter = LoadSplitter(node)
@@ -45,46 +45,46 @@ class Placement:
         self.receiver = SnapshotReceiver(node, self.replica_gc)
         self.consistency = ConsistencyChecker(node)
         self.scan_backoff = ScanBackoff()
-        self._news = True
+        self._survey_due = True
         self._probe_due = False
         self._rounds_skipped = 0
         node.member_calls.answer(SUBJECT, bool, self._inventory)
 
-    def _is_on(self) -> bool:
+    def _is_enabled(self) -> bool:
         node = self._node
         return node.version_in_use >= Since.PLACEMENT and len(node.all_members()) > len(node.other_members())
 
     def on_news(self) -> None:
         """Schedule a round for the next tick, because a change should not wait for the next second."""
-        self._news = True
+        self._survey_due = True
 
     def on_report(self, sender: NodeId, report: Report) -> None:
         """Record a member's report."""
-        self._news |= self.store_pool.on_report(sender, report)
+        self._survey_due |= self.store_pool.on_report(sender, report)
 
-    def _spread_policy(self) -> None:
+    def _broadcast_policy(self) -> None:
         self._on_policy()
         self.scan_backoff.reset()
-        self._news = True
+        self._survey_due = True
         for peer in self._node.live_peers:
             self._node.send(peer, PolicyNews(self.keeper.policy))
 
     def on_tick(self) -> None:
-        """Called many times a second."""
-        surveys = (self.replicate_queue.advance() or self._news) and self._is_on()
-        if surveys:
-            self._news = False
+        """Advance replica changes, and send reports and look for new changes when due. Called many times a second."""
+        should_survey = (self.replicate_queue.advance() or self._survey_due) and self._is_enabled()
+        if should_survey:
+            self._survey_due = False
             self.store_pool.count()
-        if surveys or self._probe_due:
+        if should_survey or self._probe_due:
             self.store_pool.report(list(self.replicate_queue.pinned), probe=self._probe_due)
             self._probe_due = False
-        if surveys:
+        if should_survey:
             self.replicate_queue.survey(list(self._node.store.leaders()))
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Expire a partial snapshot, refresh the policy and detect silent members. Called about once a second."""
         self.receiver.on_time()
-        if self._is_on():
+        if self._is_enabled():
             self._probe_due = True
             self.keeper.on_time()
             for silent in self.store_pool.on_time():
@@ -92,7 +92,7 @@ class Placement:
 
     def run_queues(self, leaders: list[Replica]) -> None:
         """Run the queues over the ranges led here. Called after `on_time`, unless `scan_backoff` skips the round."""
-        if not self._is_on():
+        if not self._is_enabled():
             return
         self.replica_gc.on_time()
         self.replicate_queue.remind_removed_nodes()
@@ -104,13 +104,15 @@ class Placement:
         self.store_pool.count()
         if self._skips_round():
             return
-        self._news = True
+        self._survey_due = True
         if self._node.live_peers and self._node.node in self.store_pool.reports:
             busy = self.merger.merging | self.replicate_queue.changing.keys()
             views = self.store_pool.views()
-            stays = views[self._node.node].takes
+            keeps_leases = views[self._node.node].is_eligible
             spread_leases(
-                self._node, [one for one in leaders if not stays or one.range_id not in busy], views
+                self._node,
+                [replica for replica in leaders if not keeps_leases or replica.range_id not in busy],
+                views,
             )
 
     def _skips_round(self) -> bool:
@@ -118,36 +120,53 @@ class Placement:
         changed = self.store_pool.has_changed
         self.store_pool.has_changed = False
         is_calm = not (changed or self.replicate_queue.queue or self.replicate_queue.pinned)
-        skips = is_calm and self._rounds_skipped < len(self._node.other_members()) // MEMBERS_A_ROUND
+        skips = (
+            is_calm and self._rounds_skipped < len(self._node.other_members()) // MEMBERS_PER_SKIPPED_ROUND
+        )
         self._rounds_skipped = self._rounds_skipped + 1 if skips else 0
         return skips
 
     async def _inventory(self, _: bool) -> Inventory:
-        held = [held_of(slot.replica) for slot in self._node.store.slots.values()]
-        return Inventory(self._node.node, held, list(self._work()))
+        held = [report_replica(slot.replica) for slot in self._node.store.slots.values()]
+        return Inventory(self._node.node, held, list(self._list_operations()))
 
-    def _work(self) -> Iterator[RangeOperation]:
+    def _list_operations(self) -> Iterator[RangeOperation]:
         for range_id, replica in self.replicate_queue.changing.items():
             learning = [f"node {node_of(learner)} catches up" for learner in replica.raft.config.learners]
-            yield RangeOperation("replicate", range_id, True, ", ".join(learning) or "the voters change")
+            yield RangeOperation(
+                "replicate", range_id, running=True, detail=", ".join(learning) or "the voters change"
+            )
         for replica, change in self.replicate_queue.queue:
             yield RangeOperation(
-                "replicate", replica.range_id, False, f"{describe(change)} ({change.reason.name.lower()})"
+                "replicate",
+                replica.range_id,
+                running=False,
+                detail=f"{describe(change)} ({change.reason.name.lower()})",
             )
         for key in filter(None, (self.sender.in_progress, *self.sender.waiting)):
             yield RangeOperation(
-                "snapshot", key[0], key == self.sender.in_progress, f"to node {node_of(key[1])}"
+                "snapshot",
+                key[0],
+                running=key == self.sender.in_progress,
+                detail=f"to node {node_of(key[1])}",
             )
-        if (arrival := self.receiver.arrival) is not None:
-            arrived = f"{arrival.incoming.size_bytes} bytes from node {node_of(arrival.head.message.sender)}"
-            yield RangeOperation("snapshot", arrival.head.range_id, arrival.stream is not None, arrived)
+        if (transfer := self.receiver.transfer) is not None:
+            arrived = (
+                f"{transfer.incoming.size_bytes} bytes from node {node_of(transfer.head.message.sender)}"
+            )
+            yield RangeOperation(
+                "snapshot", transfer.head.range_id, running=transfer.stream is not None, detail=arrived
+            )
         yield from (
-            RangeOperation("split", range_id, True, reason)
-            for range_id, reason in self.load_splitter.cutting.items()
+            RangeOperation("split", range_id, running=True, detail=reason)
+            for range_id, reason in self.load_splitter.splitting.items()
         )
-        yield from (RangeOperation("merge", range_id, True) for range_id in sorted(self.merger.merging))
         yield from (
-            RangeOperation("consistency", range_id, True) for range_id in sorted(self.consistency.checking)
+            RangeOperation("merge", range_id, running=True) for range_id in sorted(self.merger.merging)
+        )
+        yield from (
+            RangeOperation("consistency", range_id, running=True)
+            for range_id in sorted(self.consistency.checking)
         )
 
     def metrics(self) -> dict[str, float]:

@@ -31,7 +31,7 @@ from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_
 from txndb.ranges.replica import Replica
 
 CHANGES_MAX: Final = 2
-"""The most concurrent changes, so that a slow one does not delay a repair. At most one of them is for balance."""
+"""The limit on concurrent changes. With two, a slow change does not delay a repair. At most one is for balance."""
 LEARNER_TIMEOUT_US: Final = 8_000_000
 """How long a learner's node may be silent. Its snapshot can resume afterwards."""
 BALANCE_EVERY_US: Final = 900_000
@@ -58,7 +58,7 @@ class ReplicateQueue:
         self.pinned: dict[RangeId, tuple[NodeId, ...]] = {}
         """The nodes on which some ranges must be placed, regardless of balance."""
         self.changed_count = 0
-        self._ended_us = 0
+        self._last_change_end_us = 0
         self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
         """By node and incarnation: how many learners failed in a row, and until when it gets no new one."""
         self._reminders: list[tuple[int, RangeId, NodeId]] = []
@@ -76,79 +76,86 @@ class ReplicateQueue:
         """Scan all ranges, and start the most urgent changes."""
         views = self._store_pool.views()
         for process, (_, until_us) in self._failures.items():
-            if until_us > self._node.env.time.monotonic_us() and process == self._process(process[0]):
-                views[process[0]].takes = False
-        # Each leader begins behind its own node, so that they choose different ones among equals.
-        ring = sorted(views.values(), key=lambda one: one.node < self._node.node)
-        alike: dict[tuple[tuple[NodeId, ...], Zone], ReplicaChange | None] = {}
+            if until_us > self._node.env.time.monotonic_us() and process == self._process_of(process[0]):
+                views[process[0]].is_eligible = False
+        # Each leader lists the nodes starting at its own id, so that leaders break ties differently.
+        ring = sorted(views.values(), key=lambda view: view.node < self._node.node)
+        choices: dict[tuple[tuple[NodeId, ...], Zone], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None or replica.range_id in self.changing or not holder.may_change():
                 continue
-            here = holder.state.descriptor
-            if here.is_changing:
-                self.changing[here.range_id] = replica
+            descriptor = holder.state.descriptor
+            if descriptor.is_changing:
+                self.changing[descriptor.range_id] = replica
                 continue
-            nodes = here.nodes()
-            kind = (nodes, self._node.policy.zone_at(here.start))
-            if kind not in alike:
-                alike[kind] = self._choose(here, views, [one for one in ring if one.node not in nodes])
-            if change := self._pinned_change(here, views, alike[kind]):
-                due.append((_urgency(here, change, views), replica, change))
+            nodes = descriptor.nodes()
+            situation = (nodes, self._node.policy.zone_at(descriptor.start))
+            if situation not in choices:
+                choices[situation] = self._choose(
+                    descriptor, views, [view for view in ring if view.node not in nodes]
+                )
+            if change := self._pinned_change(descriptor, views, choices[situation]):
+                due.append((_urgency(descriptor, change, views), replica, change))
         self.queue = []
-        for _, replica, change in sorted(due, key=lambda each: each[0]):
+        for _, replica, change in sorted(due, key=lambda entry: entry[0]):
             if self._may_begin(replica, change, views):
                 self._begin(replica, change)
             else:
                 self.queue.append((replica, change))
 
     def _choose(
-        self, here: RangeDescriptor, views: dict[NodeId, NodeView], others: list[NodeView]
+        self, descriptor: RangeDescriptor, views: dict[NodeId, NodeView], others: list[NodeView]
     ) -> ReplicaChange | None:
         policy = self._node.policy
         # Among equal voters the first is removed, and that should not be the leader.
-        voters = sorted(views_of(here.nodes(), views), key=lambda one: one.node == self._node.node)
-        return choose_change(voters, others, policy.zone_at(here.start), balance=policy.settings.rebalance)
+        voters = sorted(views_of(descriptor.nodes(), views), key=lambda voter: voter.node == self._node.node)
+        return choose_change(
+            voters, others, policy.zone_at(descriptor.start), balance=policy.settings.rebalance
+        )
 
     def _pinned_change(
-        self, here: RangeDescriptor, views: dict[NodeId, NodeView], chosen: ReplicaChange | None
+        self, descriptor: RangeDescriptor, views: dict[NodeId, NodeView], chosen: ReplicaChange | None
     ) -> ReplicaChange | None:
-        pin = self.pinned.get(here.range_id)
+        pin = self.pinned.get(descriptor.range_id)
         if pin is None or (chosen is not None and chosen.reason <= Reason.DECOMMISSION):
             return chosen
-        return change_towards(views_of(here.nodes(), views), views_of(pin, views), self._node.node)
+        return change_towards(views_of(descriptor.nodes(), views), views_of(pin, views), self._node.node)
 
     def _may_begin(self, replica: Replica, change: ReplicaChange, views: dict[NodeId, NodeView]) -> bool:
         holder = replica.leaseholder
         if holder is None or not replica.raft.is_settled() or len(self.changing) >= CHANGES_MAX:
             return False
-        left = SEQUENCE_MAX - holder.state.descriptor.next_sequence
+        sequences_left = SEQUENCE_MAX - holder.state.descriptor.next_sequence
         if change.reason < Reason.MERGE:
-            return left >= 0 or not change.add
+            return sequences_left >= 0 or not change.add
         if (
             self.changing
-            or left < SEQUENCES_SPARED
+            or sequences_left < SEQUENCES_SPARED
             or views[change.add].receiving
             or holder.has_long_transaction()
         ):
             return False
-        rested = self._node.env.time.monotonic_us() - self._ended_us > BALANCE_EVERY_US
-        # Balance would pull apart what a merge brings together.
+        pause_is_over = self._node.env.time.monotonic_us() - self._last_change_end_us > BALANCE_EVERY_US
+        # Rebalancing would undo the alignment of replicas for a merge.
         return change.reason is Reason.MERGE or (
-            rested and not self.pinned and not self._store_pool.aligned_by_others()
+            pause_is_over and not self.pinned and not self._store_pool.aligned_by_others()
         )
 
     def _begin(self, replica: Replica, change: ReplicaChange) -> None:
         assert replica.state is not None
-        here = replica.state.descriptor
-        self.changing[here.range_id] = replica
+        descriptor = replica.state.descriptor
+        self.changing[descriptor.range_id] = replica
         if change.add:
             self._propose(
-                replica, Config(here.config.voters, (), (make_replica_id(change.add, here.next_sequence),))
+                replica,
+                Config(
+                    descriptor.config.voters, (), (make_replica_id(change.add, descriptor.next_sequence),)
+                ),
             )
         else:
-            self._exchange(replica, change, ())
+            self._change_voters(replica, change, ())
 
     def advance(self) -> bool:
         """Take the next step of each change in progress, and return whether one has ended."""
@@ -160,32 +167,38 @@ class ReplicateQueue:
                 continue
             if holder is None or not raft.config.learners:
                 del self.changing[range_id]
-                self._ended_us = self._node.env.time.monotonic_us()
+                self._last_change_end_us = self._node.env.time.monotonic_us()
             elif holder.may_change():
                 self._promote(replica, holder.state.descriptor, raft.config.learners[0])
         return len(self.changing) < count
 
-    def _promote(self, replica: Replica, here: RangeDescriptor, learner: ReplicaId) -> None:
+    def _promote(self, replica: Replica, descriptor: RangeDescriptor, learner: ReplicaId) -> None:
         views = self._store_pool.views()
         (view,) = views_of([node_of(learner)], views)
         if not view.live and not view.dead and self._store_pool.silent_us(view.node) < LEARNER_TIMEOUT_US:
             return
-        change = self._pinned_change(here, views, self._choose(here, views, [view]))
+        change = self._pinned_change(descriptor, views, self._choose(descriptor, views, [view]))
         if change is None or change.add != view.node:
-            if self._propose(replica, Config(here.config.voters)) and view.live and not view.takes:
-                self._back_off(self._process(view.node))
+            if (
+                self._propose(replica, Config(descriptor.config.voters))
+                and view.live
+                and not view.is_eligible
+            ):
+                self._back_off(self._process_of(view.node))
         elif replica.raft.may_promote(learner):
-            self._failures.pop(self._process(view.node), None)
-            self._exchange(replica, change, (learner,))
+            self._failures.pop(self._process_of(view.node), None)
+            self._change_voters(replica, change, (learner,))
 
-    def _process(self, node: NodeId) -> tuple[NodeId, int]:
-        return node, next((one.incarnation for one in self._node.all_members() if one.node == node), 0)
+    def _process_of(self, node: NodeId) -> tuple[NodeId, int]:
+        return node, next(
+            (member.incarnation for member in self._node.all_members() if member.node == node), 0
+        )
 
     def _back_off(self, process: tuple[NodeId, int]) -> None:
         count = min(self._failures.get(process, (0, 0))[0] + 1, DOUBLINGS_MAX)
         self._failures[process] = count, self._node.env.time.monotonic_us() + (FAILURE_BACKOFF_US << count)
 
-    def _exchange(self, replica: Replica, change: ReplicaChange, added: tuple[ReplicaId, ...]) -> None:
+    def _change_voters(self, replica: Replica, change: ReplicaChange, added: tuple[ReplicaId, ...]) -> None:
         old = replica.raft.config.voters
         new = tuple(sorted([*added, *(voter for voter in old if node_of(voter) != change.remove)]))
         if self._propose(replica, Config(new, old)):
@@ -206,11 +219,15 @@ class ReplicateQueue:
         return replica.raft.config == config
 
 
-def _urgency(here: RangeDescriptor, change: ReplicaChange, views: dict[NodeId, NodeView]) -> tuple[int, ...]:
-    """Order by fewest live voters. But two replicas come before one, since the loss of either node stops the range."""
-    live = sum(one.live for one in views_of(here.nodes(), views))
+def _urgency(
+    descriptor: RangeDescriptor, change: ReplicaChange, views: dict[NodeId, NodeView]
+) -> tuple[int, ...]:
+    """Return the sort key of a change: its reason, then the fewest live voters. Ranges with two replicas come first,
+    because the loss of either node stops them.
+    """
+    live = sum(voter.live for voter in views_of(descriptor.nodes(), views))
     gap = views[change.add].replicas - views[change.remove].replicas if change.reason is Reason.BALANCE else 0
-    return change.reason, 0 if len(here.replicas) == 2 else live, gap, here.generation
+    return change.reason, 0 if len(descriptor.replicas) == 2 else live, gap, descriptor.generation
 
 
 def describe(change: ReplicaChange) -> str:

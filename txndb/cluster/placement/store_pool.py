@@ -40,11 +40,11 @@ class StorePool:
         self._announced: Report | None = None
         """The last report that was sent to all members."""
         self._probes_all = True
-        self._turn_us = node.env.time.monotonic_us()
+        self._last_round_us = node.env.time.monotonic_us()
         self._dead: dict[NodeId, list[NodeId]] = {}
         """The dead nodes, each with the members that judged it dead, so that a joining replacement does not reopen the
         vote."""
-        self._counted = (False, 0, 0, 0)
+        self._counts = (False, 0, 0, 0)
         self.stopping = False
 
     def on_report(self, sender: NodeId, report: Report) -> bool:
@@ -68,32 +68,38 @@ class StorePool:
         """Return the members that have just fallen silent. Called about once a second."""
         node = self._node
         now_us = self._node.env.time.monotonic_us()
-        passed_us = min(now_us - self._turn_us, TURN_US_MAX)
-        self._turn_us = now_us
+        elapsed_us = min(now_us - self._last_round_us, TURN_US_MAX)
+        self._last_round_us = now_us
         others = node.other_members()
         detector = self.detector
         if node.version_in_use < Since.GOSSIP:
-            also = list(others)
+            extra_probes = list(others)
         else:
-            also = [one for one in others if one not in node.live_peers or one not in self.reports]
-        detector.next_round(others, also, passed_us)
+            extra_probes = [
+                member for member in others if member not in node.live_peers or member not in self.reports
+            ]
+        detector.next_round(others, extra_probes, elapsed_us)
         self._probes_all = len(detector.probed) == len(others)
         self.has_changed |= bool(detector.suspects)
-        away = [one for one in detector.probed if not self.is_live(one) and one not in node.store.absent]
-        for one in away:
-            node.store.absent.add(one)
-            node.store.on_peer_unreachable(one)
+        newly_silent = [
+            member
+            for member in detector.probed
+            if not self.is_live(member) and member not in node.store.absent
+        ]
+        for member in newly_silent:
+            node.store.absent.add(member)
+            node.store.on_peer_unreachable(member)
         dead = {
-            one: self._observers_of(one)
-            for one in detector.suspects
-            if self.is_dead(one) and node.policy.stage(one) < DecommissionStage.STOPPING
+            member: self._observers_of(member)
+            for member in detector.suspects
+            if self.is_dead(member) and node.policy.stage(member) < DecommissionStage.STOPPING
         }
-        for one in sorted(dead.keys() - self._dead):
+        for member in sorted(dead.keys() - self._dead):
             node.env.event(
-                f"node {one} counts as dead: its replicas are replaced where another node can take them"
+                f"node {member} counts as dead: its replicas are replaced where another node can take them"
             )
         self._dead = dead
-        return away
+        return newly_silent
 
     def count(self) -> None:
         """Count this node's replicas, leases and load for the next reports."""
@@ -108,15 +114,19 @@ class StorePool:
             if replica.leaseholder is not None:
                 leases += 1
                 load += replica.leaseholder.meter.load
-        self._counted = (receiving, replicas, leases, load)
+        self._counts = (receiving, replicas, leases, load)
 
     def report(self, aligning: list[RangeId], *, probe: bool) -> None:
         """Send this node's report to all peers if it has changed, and with `probe` to those probed in this round."""
         node = self._node
         suspects = self.detector.suspects
-        able = node.store.has_room and node.clock.within_bound() and not self.stopping
-        silent = sorted(one for one, us in suspects.items() if us >= node.policy.settings.node_dead_after)
-        report = Report(self._keeper.synced_version, able, *self._counted, silent, aligning)
+        is_available = node.store.has_room and node.clock.within_bound() and not self.stopping
+        silent = sorted(
+            member
+            for member, silent_us in suspects.items()
+            if silent_us >= node.policy.settings.node_dead_after
+        )
+        report = Report(self._keeper.synced_version, is_available, *self._counts, silent, aligning)
         self.reports[node.node] = report
         receivers = dict.fromkeys(self.detector.probed if probe else (), True)
         if _differs(self._announced, report):
@@ -138,12 +148,15 @@ class StorePool:
 
     def doubtful(self) -> list[NodeId]:
         """Return the members that are probed in this round, and those that report that they cannot serve."""
-        return [*self.detector.probed, *(one for one, report in self.reports.items() if not report.available)]
+        return [
+            *self.detector.probed,
+            *(member for member, report in self.reports.items() if not report.available),
+        ]
 
     def is_live(self, member: NodeId) -> bool:
         """Return whether a member is connected and reports."""
-        reports = member in self.reports or self._node.version_in_use < Since.PLACEMENT
-        connected = reports and member in self._node.live_peers
+        has_reported = member in self.reports or self._node.version_in_use < Since.PLACEMENT
+        connected = has_reported and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 
     def is_dead(self, member: NodeId) -> bool:
@@ -151,26 +164,30 @@ class StorePool:
         node = self._node
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
-        machines = {one.node: machine_of_member(one) for one in node.all_members()}
+        machines = {peer.node: machine_of_member(peer) for peer in node.all_members()}
         votes: dict[str | NodeId, bool] = {}
-        for judge in self._observers_of(member):
-            machine = machines.get(judge, judge)
-            votes[machine] = votes.get(machine) or self._reports_silent(judge, member)
+        for observer in self._observers_of(member):
+            machine = machines.get(observer, observer)
+            votes[machine] = votes.get(machine) or self._reports_silent(observer, member)
         return majority_value(list(votes.values())) > 0
 
     def _observers_of(self, member: NodeId) -> list[NodeId]:
         node = self._node
         return self._dead.get(member) or [
-            one.node for one in node.all_members() if node.policy.stage(one.node) < DecommissionStage.STOPPING
+            peer.node
+            for peer in node.all_members()
+            if node.policy.stage(peer.node) < DecommissionStage.STOPPING
         ]
 
     def aligned_by_others(self) -> set[RangeId]:
         """Return the ranges that the other members report as `aligning`."""
-        others = [one for one in self.reports if one != self._node.node and self.is_live(one)]
-        return {range_id for one in others for range_id in self.reports[one].aligning}
+        others = [peer for peer in self.reports if peer != self._node.node and self.is_live(peer)]
+        return {range_id for peer in others for range_id in self.reports[peer].aligning}
 
-    def _reports_silent(self, judge: NodeId, member: NodeId) -> bool:
-        return judge == self._node.node or (self.is_live(judge) and member in self.reports[judge].silent)
+    def _reports_silent(self, observer: NodeId, member: NodeId) -> bool:
+        return observer == self._node.node or (
+            self.is_live(observer) and member in self.reports[observer].silent
+        )
 
     def views(self) -> dict[NodeId, NodeView]:
         """Return the views of all current and former members."""
@@ -179,14 +196,17 @@ class StorePool:
 
     def _view(self, member: Member) -> NodeView:
         policy = self._node.policy
-        one = member.node
+        node_id = member.node
         view = NodeView(
-            one, tuple(filter(None, member.locality.split(","))), self.is_live(one), self.is_dead(one)
+            node_id,
+            locality=tuple(filter(None, member.locality.split(","))),
+            live=self.is_live(node_id),
+            dead=self.is_dead(node_id),
         )
-        view.leaving = policy.stage(one) is not DecommissionStage.ACTIVE
-        if (report := self.reports.get(one)) is not None:
-            drained = policy.drained.get(one) == member.incarnation
-            view.takes = view.live and report.available and not (view.leaving or view.dead or drained)
+        view.leaving = policy.stage(node_id) is not DecommissionStage.ACTIVE
+        if (report := self.reports.get(node_id)) is not None:
+            drained = policy.drained.get(node_id) == member.incarnation
+            view.is_eligible = view.live and report.available and not (view.leaving or view.dead or drained)
             view.receiving = report.receiving
             view.replicas = report.replicas
             view.leases = report.leases

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import astuple
 
@@ -15,6 +15,7 @@ from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
+from txndb.datum import Datum
 from txndb.ids import NodeId, RangeId, ReplicaId, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.descriptors import TableDesc
@@ -25,7 +26,7 @@ from txndb.sql.session.cluster import RangeShape
 from txndb.sql.types.core import lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
-Rows = list[tuple[Any, ...]]
+Rows = list[tuple[Datum, ...]]
 _COLUMNS: Final = {
     "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool",
     "ranges": "range_id start_key:text end_key:text generation leaseholder replicas:_int8 dead:_int8 learning:_int8 "
@@ -41,16 +42,25 @@ _COLUMNS: Final = {
 
 
 def shape_of(
-    one: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, NodeView]
+    descriptor: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, NodeView]
 ) -> RangeShape:
     """Describe a range's replicas. A replica counts as missing only if there is a node that could hold it."""
-    voters = one.sure_nodes()
+    voters = descriptor.sure_nodes()
     dead = [view.node for view in views_of(voters, views) if view.dead]
-    learning = [node for node in map(node_of, one.config.members) if node not in voters]
+    learning = [node for node in map(node_of, descriptor.config.members) if node not in voters]
     machines = {view.machine for view in views.values() if not view.leaving}
-    wanted = min(policy.zone_at(one.start).num_replicas, len(machines))
+    wanted = min(policy.zone_at(descriptor.start).num_replicas, len(machines))
     missing = max(0, wanted - len(voters) + len(dead))
-    return RangeShape(one.range_id, one.start, one.end, leader, voters, dead, learning, missing)
+    return RangeShape(
+        range_id=descriptor.range_id,
+        start=descriptor.start,
+        end=descriptor.end,
+        leaseholder=leader,
+        replicas=voters,
+        dead=dead,
+        learning=learning,
+        missing=missing,
+    )
 
 
 class InternalTables:
@@ -63,7 +73,7 @@ class InternalTables:
 
     def tables(self) -> list[VirtualTable]:
         """Return the virtual tables to register."""
-        made: dict[str, Callable[[Catalog], Awaitable[Rows]]] = {
+        fetchers: dict[str, Callable[[Catalog], Awaitable[Rows]]] = {
             "nodes": self._nodes,
             "ranges": self._ranges,
             "replicas": self._replicas,
@@ -76,45 +86,50 @@ class InternalTables:
             VirtualTable(
                 name, INTERNAL, tuple(map(_column, _COLUMNS[name].split())), lambda *_: (), fetch=fetch
             )
-            for name, fetch in made.items()
+            for name, fetch in fetchers.items()
         ]
 
     async def _collect(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, ReplicaReport]]:
         """Return the inventories, the ranges, and the latest leader of each range."""
-        collect = await collect_inventories(self._node)
-        ranges = ranges_of(collect, self._node.sender.cache.descriptors())
+        inventories = await collect_inventories(self._node)
+        ranges = ranges_of(inventories, self._node.sender.cache.descriptors())
         leaders = sorted(
-            (one for part in collect for one in part.held if one.leads), key=lambda one: one.term
+            (report for inventory in inventories for report in inventory.held if report.leads),
+            key=lambda report: report.term,
         )
-        present = {one.range_id for one in ranges}
-        return collect, ranges, {one.range_id: one for one in leaders if one.range_id in present}
+        present = {descriptor.range_id for descriptor in ranges}
+        return (
+            inventories,
+            ranges,
+            {report.range_id: report for report in leaders if report.range_id in present},
+        )
 
     async def _nodes(self, catalog: Catalog) -> Rows:
         _, ranges, leaders = await self._collect()
-        replicas = Counter(node_of(member) for one in ranges for member in one.config.members)
-        leases = Counter(node_of(one.replica) for one in leaders.values())
+        replicas = Counter(node_of(member) for descriptor in ranges for member in descriptor.config.members)
+        leases = Counter(node_of(leader.replica) for leader in leaders.values())
         members = {member.node: member for member in self._node.all_members()}
         policy = self._node.policy
         rows: Rows = []
-        for one, view in sorted(self._store_pool.views().items()):
-            member = members.get(one)
-            stage = policy.stage(one)
+        for node_id, view in sorted(self._store_pool.views().items()):
+            member = members.get(node_id)
+            stage = policy.stage(node_id)
             drained = (
                 member is not None
-                and policy.drained.get(one) == member.incarnation
+                and policy.drained.get(node_id) == member.incarnation
                 and stage is DecommissionStage.ACTIVE
             )
-            where = (member.address, member.locality) if member else (None, None)
+            location = (member.address, member.locality) if member else (None, None)
             state = (_liveness(view), "drained" if drained else stage.name.lower())
             rows.append(
                 (
-                    one,
-                    *where,
+                    node_id,
+                    *location,
                     *state,
-                    replicas[one],
-                    leases[one],
-                    view.load * view.live,
-                    one == self._node.node,
+                    replicas[node_id],
+                    leases[node_id],
+                    view.load if view.live else 0,
+                    node_id == self._node.node,
                 )
             )
         return rows
@@ -123,40 +138,51 @@ class InternalTables:
         _, ranges, leaders = await self._collect()
         views = self._store_pool.views()
         rows = Rows()
-        for one in ranges:
-            leader = leaders.get(one.range_id)
-            shape = shape_of(one, NodeId(0), self._node.policy, views)
-            what = (one.range_id, key_text(catalog, one.start), key_text(catalog, one.end), one.generation)
-            who = (
+        for descriptor in ranges:
+            leader = leaders.get(descriptor.range_id)
+            shape = shape_of(descriptor, NodeId(0), self._node.policy, views)
+            range_columns = (
+                descriptor.range_id,
+                key_text(catalog, descriptor.start),
+                key_text(catalog, descriptor.end),
+                descriptor.generation,
+            )
+            replica_columns = (
                 leader and node_of(leader.replica),
                 shape.replicas,
                 shape.dead,
                 shape.learning,
                 shape.missing,
             )
-            rows.append((*what, *who, leader and leader.size_bytes, one.mergeable))
+            rows.append(
+                (*range_columns, *replica_columns, leader and leader.size_bytes, descriptor.mergeable)
+            )
         return rows
 
     async def _replicas(self, catalog: Catalog) -> Rows:
-        collect, ranges, _ = await self._collect()
-        held = {(one.range_id, one.replica): one for part in collect for one in part.held}
+        inventories, ranges, _ = await self._collect()
+        reports = {
+            (held.range_id, held.replica): held for inventory in inventories for held in inventory.held
+        }
         views = self._store_pool.views()
         rows = Rows()
-        for one in ranges:
-            for member in one.config.members:
-                found = held.get((one.range_id, member))
+        for descriptor in ranges:
+            for member in descriptor.config.members:
+                report = reports.get((descriptor.range_id, member))
                 (view,) = views_of([node_of(member)], views)
-                state = "empty" if view.live and not (found and found.descriptor) else _liveness(view)
-                closed = physical_us(found.closed_ts) - UNIX_EPOCH_US if found and found.closed_ts else None
+                state = "empty" if view.live and not (report and report.descriptor) else _liveness(view)
+                closed_at = (
+                    physical_us(report.closed_ts) - UNIX_EPOCH_US if report and report.closed_ts else None
+                )
                 rows.append(
                     (
-                        one.range_id,
+                        descriptor.range_id,
                         view.node,
                         member,
-                        _role(one, member),
+                        _role(descriptor, member),
                         state,
-                        found and found.applied,
-                        closed,
+                        report and report.applied,
+                        closed_at,
                     )
                 )
         return rows
@@ -164,15 +190,16 @@ class InternalTables:
     async def _leases(self, catalog: Catalog) -> Rows:
         leaders = sorted((await self._collect())[2].items())
         return [
-            (range_id, node_of(one.replica), one.term, one.load, one.quiesced) for range_id, one in leaders
+            (range_id, node_of(leader.replica), leader.term, leader.load, leader.quiesced)
+            for range_id, leader in leaders
         ]
 
     async def _queues(self, catalog: Catalog) -> Rows:
-        collect = await collect_inventories(self._node)
+        inventories = await collect_inventories(self._node)
         return [
-            (part.node, one.queue, one.range_id, one.running, one.detail)
-            for part in collect
-            for one in part.work
+            (inventory.node, operation.queue, operation.range_id, operation.running, operation.detail)
+            for inventory in inventories
+            for operation in inventory.work
         ]
 
     async def _zones(self, catalog: Catalog) -> Rows:
@@ -186,13 +213,19 @@ class InternalTables:
                     ZONE_OPTIONS[name].show(getattr(zone, name))
                     for name in ("constraints", "lease_preferences")
                 )
-                named = (table_id, table.name) if isinstance(table, TableDesc) else (None, None)
-                rows.append((*named, zone.num_replicas, *rules, zone.range_max_bytes))
+                table_columns = (table_id, table.name) if isinstance(table, TableDesc) else (None, None)
+                rows.append((*table_columns, zone.num_replicas, *rules, zone.range_max_bytes))
         return rows
 
     async def _columnar_copies(self, catalog: Catalog) -> Rows:
-        reports = [(astuple(one), catalog.by_id(one.table_id)) for one in await self._columnar.reports()]
-        return [(*one[:2], table.name, *one[2:]) for one, table in reports if isinstance(table, TableDesc)]
+        reports = [
+            (astuple(report), catalog.by_id(report.table_id)) for report in await self._columnar.reports()
+        ]
+        return [
+            (*report[:2], table.name, *report[2:])
+            for report, table in reports
+            if isinstance(table, TableDesc)
+        ]
 
 
 def _column(text: str) -> VirtualColumn:
@@ -201,14 +234,12 @@ def _column(text: str) -> VirtualColumn:
 
 
 def _liveness(view: NodeView) -> str:
-    return "dead" if view.dead else "live" if view.live else "silent"
+    if view.dead:
+        return "dead"
+    return "live" if view.live else "silent"
 
 
 def _role(descriptor: RangeDescriptor, member: ReplicaId) -> str:
-    return (
-        "voter"
-        if member in descriptor.replicas
-        else "learner"
-        if member in descriptor.learners
-        else "outgoing"
-    )
+    if member in descriptor.replicas:
+        return "voter"
+    return "learner" if member in descriptor.learners else "outgoing"

@@ -17,7 +17,7 @@ from txndb.sqlstate import SqlState
 
 REPLICAS_MAX: Final = 9
 TEXT_MAX: Final = 4096
-_TIMES: Final = {
+_TIME_UNITS: Final = {
     "d": 86_400_000_000,
     "h": 3_600_000_000,
     "min": 60_000_000,
@@ -25,7 +25,7 @@ _TIMES: Final = {
     "ms": 1_000,
     "us": 1,
 }
-_SIZES: Final = {"GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10, "B": 1}
+_SIZE_UNITS: Final = {"GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10, "B": 1}
 _DEMAND: Final = re.compile(r"[+-][^=,\[\]{}\"]+=[^,\[\]{}\"]+")
 
 
@@ -46,16 +46,16 @@ def read_duration(text: str) -> int:
 
 
 def _read_size(text: str) -> int:
-    found = re.fullmatch(r"(\d+(?:\.\d+)?) *(?:([kmg])i?)?b?", text.lower())
-    if found is None:
+    match = re.fullmatch(r"(\d+(?:\.\d+)?) *(?:([kmg])i?)?b?", text.lower())
+    if match is None:
         raise ValueError(text)
-    return int(Decimal(found[1]) * 1024 ** " kmg".index(found[2] or " "))
+    return int(Decimal(match[1]) * 1024 ** " kmg".index(match[2] or " "))
 
 
-def _number(
+def _number_type(
     read: Callable[[str], int], units: Mapping[str, int], low: int, high: int, *, off: bool = False
 ) -> SettingType:
-    def within(text: str) -> int:
+    def read_in_bounds(text: str) -> int:
         value = 0 if text.lower() == "off" else read(text)
         if not (low <= value <= high or (off and not value)):
             raise ValueError(text)
@@ -65,7 +65,10 @@ def _number(
         whole = (f"{value // size}{unit}" for unit, size in units.items() if value and not value % size)
         return next(whole, str(value))
 
-    return SettingType(within, show, f"a value from {show(low)} to {show(high)}" + ", or 0 for never" * off)
+    expected = f"a value from {show(low)} to {show(high)}"
+    if off:
+        expected += ", or 0 for never"
+    return SettingType(read_in_bounds, show, expected)
 
 
 def _read_switch(text: str) -> bool:
@@ -73,26 +76,26 @@ def _read_switch(text: str) -> bool:
 
 
 def _read_locality_constraints(text: str) -> LocalityConstraints:
-    found = tuple(part.strip().strip('"') for part in text.split(",")) if text.strip() else ()
-    if not all(map(_DEMAND.fullmatch, found)):
+    constraints = tuple(part.strip().strip('"') for part in text.split(",")) if text.strip() else ()
+    if not all(map(_DEMAND.fullmatch, constraints)):
         raise ValueError(text)
-    return found
+    return constraints
 
 
-def _inside(text: str) -> str:
+def _strip_brackets(text: str) -> str:
     return text[1:-1].strip() if text[:1] + text[-1:] == "[]" else text
 
 
 def _read_constraints(text: str) -> tuple[tuple[LocalityConstraints, int], ...]:
     if text[:1] + text[-1:] != "{}":
-        demands = _read_locality_constraints(_inside(text))
+        demands = _read_locality_constraints(_strip_brackets(text))
         return ((demands, 0),) if demands else ()
     *parts, rest = re.split(r":\s*([1-9])\s*(?:,|$)", text[1:-1])
     if rest.strip():
         raise ValueError(text)
     return tuple(
-        (_read_locality_constraints(what), int(count))
-        for what, count in zip(parts[::2], parts[1::2], strict=True)
+        (_read_locality_constraints(demands_text), int(count))
+        for demands_text, count in zip(parts[::2], parts[1::2], strict=True)
     )
 
 
@@ -104,7 +107,10 @@ def _show_constraints(constraints: tuple[tuple[LocalityConstraints, int], ...]) 
 
 def _read_preferences(text: str) -> tuple[LocalityConstraints, ...]:
     return tuple(
-        filter(None, map(_read_locality_constraints, re.split(r"\]\s*,\s*\[", _inside(_inside(text)))))
+        filter(
+            None,
+            map(_read_locality_constraints, re.split(r"\]\s*,\s*\[", _strip_brackets(_strip_brackets(text)))),
+        )
     )
 
 
@@ -112,17 +118,17 @@ def _show_list(parts: tuple[str, ...]) -> str:
     return f"[{', '.join(parts)}]"
 
 
-_YEAR: Final = 365 * _TIMES["d"]
+_YEAR: Final = 365 * _TIME_UNITS["d"]
 SETTINGS: Final = {
-    "node_dead_after": _number(read_duration, _TIMES, 2_000_000, _YEAR),
-    "snapshot_rate": _number(_read_size, _SIZES, 1 << 20, 1 << 40),
+    "node_dead_after": _number_type(read_duration, _TIME_UNITS, 2_000_000, _YEAR),
+    "snapshot_rate": _number_type(_read_size, _SIZE_UNITS, 1 << 20, 1 << 40),
     "rebalance": SettingType(_read_switch, lambda value: "on" if value else "off", "on or off"),
-    "range_split_load": _number(int, {}, 10, 1_000_000, off=True),
-    "range_merge_after": _number(read_duration, _TIMES, 1_000_000, _YEAR, off=True),
-    "consistency_check_interval": _number(read_duration, _TIMES, 1_000_000, _YEAR, off=True),
+    "range_split_load": _number_type(int, {}, 10, 1_000_000, off=True),
+    "range_merge_after": _number_type(read_duration, _TIME_UNITS, 1_000_000, _YEAR, off=True),
+    "consistency_check_interval": _number_type(read_duration, _TIME_UNITS, 1_000_000, _YEAR, off=True),
 }
 ZONE_OPTIONS: Final = {
-    "num_replicas": _number(int, {}, 1, REPLICAS_MAX),
+    "num_replicas": _number_type(int, {}, 1, REPLICAS_MAX),
     "constraints": SettingType(
         _read_constraints, _show_constraints, """'[+region=eu, -zone=b]' or '{"+region=eu": 2}'"""
     ),
@@ -131,16 +137,18 @@ ZONE_OPTIONS: Final = {
         lambda value: _show_list(tuple(map(_show_list, value))),
         "'[[+region=eu], [+region=us]]'",
     ),
-    "range_max_bytes": _number(_read_size, _SIZES, 1 << 20, 1 << 40),
+    "range_max_bytes": _number_type(_read_size, _SIZE_UNITS, 1 << 20, 1 << 40),
 }
 
 
 def kind_of(kinds: Mapping[str, SettingType], name: str) -> SettingType:
     """Return the type of a setting or zone option. Raises 42704 for an unknown name."""
     if name not in kinds:
-        what = "cluster setting" if kinds is SETTINGS else "zone option"
+        category = "cluster setting" if kinds is SETTINGS else "zone option"
         raise sql_error(
-            SqlState.UNDEFINED_OBJECT, f'unrecognized {what} "{name}"', hint=f"There are: {', '.join(kinds)}."
+            SqlState.UNDEFINED_OBJECT,
+            f'unrecognized {category} "{name}"',
+            hint=f"There are: {', '.join(kinds)}.",
         )
     return kinds[name]
 

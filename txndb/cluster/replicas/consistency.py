@@ -61,10 +61,10 @@ class ConsistencyChecker:
 
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
-        self._sums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
+        self._checksums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
         """The latest checksum of each range, with its index."""
         self._began_us = node.env.time.monotonic_us()
-        self._last = RangeId(0)
+        self._last_range_id = RangeId(0)
         self.checking: set[RangeId] = set()
         self.checked_count = self.differing_count = self.quarantined_count = 0
         node.member_calls.answer(SUBJECT, ChecksumRequest, self._answer)
@@ -77,10 +77,10 @@ class ConsistencyChecker:
         if not every_us or self.checking or (now_us - self._began_us) * len(leaders) < every_us:
             return
         # Start at a random range: otherwise a node that restarts often would never reach the last one.
-        last = self._last or leaders[node.env.rand.randrange(len(leaders))].range_id
-        replica = next((one for one in leaders if one.range_id > last), leaders[0])
+        last = self._last_range_id or leaders[node.env.rand.randrange(len(leaders))].range_id
+        replica = next((leader for leader in leaders if leader.range_id > last), leaders[0])
         self._began_us = now_us
-        self._last = replica.range_id
+        self._last_range_id = replica.range_id
         holder = replica.leaseholder
         if holder is not None and holder.may_change() and len(replica.raft.config.voters) > 1:
             with suppress(UnavailableError):
@@ -88,73 +88,80 @@ class ConsistencyChecker:
 
     def on_command(self, replica: Replica, effect: Effect) -> None:
         """Start computing the checksum after a checksum command has applied."""
-        if replica.range_id in self._sums:
-            self._sums[replica.range_id][1].cancel()
-        task = self._node.spawn(_sum(effect.pairs or ()), f"checksum r{replica.range_id}")
-        self._sums[replica.range_id] = (effect.index, task)
+        if replica.range_id in self._checksums:
+            self._checksums[replica.range_id][1].cancel()
+        task = self._node.spawn(_compute_checksum(effect.pairs or ()), f"checksum r{replica.range_id}")
+        self._checksums[replica.range_id] = (effect.index, task)
         if replica.leaseholder is not None:
             self.checking.add(replica.range_id)
             self._node.spawn(
                 self._compare(replica.range_id, effect.index, replica.raft.config, task), "consistency"
             )
 
-    async def _compare(self, range_id: RangeId, index: int, config: Config, own: asyncio.Task[bytes]) -> None:
+    async def _compare(
+        self, range_id: RangeId, index: int, config: Config, own_checksum: asyncio.Task[bytes]
+    ) -> None:
         loop = asyncio.get_running_loop()
-        sums = dict[ReplicaId, bytes]()
+        checksums = dict[ReplicaId, bytes]()
         began_s = loop.time()
         try:
-            await asyncio.wait([own])
+            await asyncio.wait([own_checksum])
             until_s = loop.time() + COLLECT_S + 2 * (loop.time() - began_s)
-            while loop.time() < until_s and len(sums) < len(config.electorate):
+            while loop.time() < until_s and len(checksums) < len(config.electorate):
                 await asyncio.sleep(ASK_EVERY_S)
-                for one in config.electorate:
-                    if one not in sums and (found := await self._ask(ChecksumRequest(range_id, one, index))):
-                        sums[one] = found
-            self.checked_count += len(sums) > 1
-            if len(set(sums.values())) > 1:
-                await self._judge(range_id, index, config, sums)
+                for voter in config.electorate:
+                    if voter not in checksums and (
+                        checksum := await self._ask(ChecksumRequest(range_id, voter, index))
+                    ):
+                        checksums[voter] = checksum
+            self.checked_count += len(checksums) > 1
+            if len(set(checksums.values())) > 1:
+                await self._handle_mismatch(range_id, index, config, checksums)
         finally:
             self.checking.discard(range_id)
 
-    async def _judge(
-        self, range_id: RangeId, index: int, config: Config, sums: dict[ReplicaId, bytes]
+    async def _handle_mismatch(
+        self, range_id: RangeId, index: int, config: Config, checksums: dict[ReplicaId, bytes]
     ) -> None:
-        def is_agreed(found: bytes) -> bool:
-            return quorum.holds(config, lambda voter: sums.get(voter) == found)
+        def is_agreed(checksum: bytes) -> bool:
+            return quorum.holds(config, lambda voter: checksums.get(voter) == checksum)
 
         self.differing_count += 1
-        agreed = next(filter(is_agreed, sums.values()), b"")
-        said = ", ".join(f"node {node_of(one)} has {found.hex()[:12]}" for one, found in sums.items())
+        agreed = next(filter(is_agreed, checksums.values()), b"")
+        listing = ", ".join(
+            f"node {node_of(replica_id)} has {checksum.hex()[:12]}"
+            for replica_id, checksum in checksums.items()
+        )
         verdict = "" if agreed else "; no quorum agrees, so none is rebuilt"
-        self._node.env.event(f"the replicas of range {range_id} differ at index {index}: {said}{verdict}")
-        for one, found in sums.items():
-            if agreed and found != agreed:
-                await self._ask(ChecksumRequest(range_id, one, index, agreed))
+        self._node.env.event(f"the replicas of range {range_id} differ at index {index}: {listing}{verdict}")
+        for replica_id, checksum in checksums.items():
+            if agreed and checksum != agreed:
+                await self._ask(ChecksumRequest(range_id, replica_id, index, agreed))
 
     async def _ask(self, question: ChecksumRequest) -> bytes | None:
         return await self._node.member_calls.ask(node_of(question.replica), SUBJECT, question, bytes)
 
-    async def _answer(self, asked: ChecksumRequest) -> bytes:
+    async def _answer(self, request: ChecksumRequest) -> bytes:
         """Return this replica's checksum, or b"" if there is none yet. Discard its state if a quorum disagrees."""
-        slot = self._node.store.slots.get(asked.range_id)
-        (index, task) = self._sums.get(asked.range_id, (0, None))
-        if slot is None or slot.replica.replica_id != asked.replica or index != asked.index:
+        slot = self._node.store.slots.get(request.range_id)
+        (index, task) = self._checksums.get(request.range_id, (0, None))
+        if slot is None or slot.replica.replica_id != request.replica or index != request.index:
             return b""
         if task is None or not task.done() or task.cancelled() or slot.replica.state is None:
             return b""
-        if asked.agreed not in (b"", task.result()) and self._node.store.uninitialize(slot):
-            del self._sums[asked.range_id]
+        if request.agreed not in (b"", task.result()) and self._node.store.uninitialize(slot):
+            del self._checksums[request.range_id]
             self.quarantined_count += 1
             self._node.env.event(
-                f"range {asked.range_id}: this replica differs; it is quarantined and rebuilt"
+                f"range {request.range_id}: this replica differs; it is quarantined and rebuilt"
             )
             await self._node.store.sync()
         return task.result()
 
 
-async def _sum(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
-    whole = b""
-    for so_far in running_checksums(pairs):
-        whole = so_far
+async def _compute_checksum(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
+    checksum = b""
+    for prefix_checksum in running_checksums(pairs):
+        checksum = prefix_checksum
         await asyncio.sleep(STEP_PAUSE_S)
-    return whole
+    return checksum

@@ -20,7 +20,7 @@ def open_log(
     segment_bytes: int = LOG_SEGMENT_BYTES,
     reserve_bytes: int = LOG_RESERVE_BYTES,
 ) -> RaftLog:
-    """Open or create the log, whose files are sealed at `segment_bytes`, with `reserve_bytes` reserved (blocks).
+    """Open or create the log, with segments of `segment_bytes` and a reserve of `reserve_bytes`. This call blocks.
 
     Raises `StoreError`, `CorruptionError`.
     """
@@ -65,14 +65,14 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
     """Delete partial snapshots and the logs of ranges that were merged away. Returns the uninitialized ranges."""
     uninitialized: set[int] = set()
-    known = dict(log.replicas())
+    logged_replicas = dict(log.replicas())
     batch = WriteBatch()
     for key, _ in engine.iterate(*keys.range_ids_span()):
         range_id = keys.decode_range_id(key)[0]
         if key != keys.marker_key(range_id) or (marker := read_marker(engine, range_id)) is None:
             continue
         delete_state(batch, engine, range_id)
-        if known.get(range_id) != marker.replica_id and not marker.merged_away:
+        if logged_replicas.get(range_id) != marker.replica_id and not marker.merged_away:
             batch.delete(key)
         elif marker.merged_away:
             if log.tombstone_of(range_id) >= marker.replica_id:

@@ -46,111 +46,111 @@ class SnapshotReceiver:
     def __init__(self, node: HoldingNode, replica_gc: ReplicaGC) -> None:
         self._node = node
         self._replica_gc = replica_gc
-        self.arrival: SnapshotTransfer | None = None
-        node.member_calls.answer(POSITION, SnapshotHeader, self._position)
+        self.transfer: SnapshotTransfer | None = None
+        node.member_calls.answer(POSITION, SnapshotHeader, self._report_position)
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a stream. Raises `DamagedError` if it is corrupted, and `ProtocolError` if it is not a snapshot."""
         stream = Chain()
         store = self._node.store
         head, incoming = read_header(stream.open(header))
-        arrival = self._resume(head) if head.first_chunk else await self._begin(head, incoming)
-        if arrival is None:
+        transfer = self._resume(head) if head.first_chunk else await self._begin(head, incoming)
+        if transfer is None:
             return REFUSED
-        arrival.stream, arrival.heard_us = stream, self._now_us()
+        transfer.stream = stream
+        transfer.heard_us = self._now_us()
         try:
             async for chunk in chunks:
-                if arrival.stream is not stream or not await self._take(arrival, stream.open(chunk)):
+                if transfer.stream is not stream or not await self._store_chunk(transfer, stream.open(chunk)):
                     return REFUSED
-            if arrival.stream is not stream:
+            if transfer.stream is not stream:
                 return REFUSED
-            arrival.incoming.must_be_whole()
+            transfer.incoming.must_be_whole()
         finally:
-            if arrival.stream is stream:
-                arrival.stream = None
-        taken = store.on_snapshot(head.range_id, arrival.incoming, head.message)
+            if transfer.stream is stream:
+                transfer.stream = None
+        is_accepted = store.on_snapshot(head.range_id, transfer.incoming, head.message)
         await store.installed(head.range_id)  # the sender retains the log after the snapshot until then
-        if self.arrival is arrival:
-            self._give_up()
-        return b"ok" if taken else REFUSED
+        if self.transfer is transfer:
+            self._discard_transfer()
+        return b"ok" if is_accepted else REFUSED
 
     def on_time(self) -> None:
-        """Called about once a second."""
-        if self.arrival is not None and self._now_us() - self.arrival.heard_us > PARTIAL_TTL_US:
-            self._give_up()
+        """Discard a partial snapshot that has been idle for too long. Called about once a second."""
+        if self.transfer is not None and self._now_us() - self.transfer.heard_us > PARTIAL_TTL_US:
+            self._discard_transfer()
 
     def _now_us(self) -> int:
         return self._node.env.time.monotonic_us()
 
-    async def _position(self, head: SnapshotHeader) -> int:
-        arrival = self.arrival
-        if arrival is None or arrival.head.view != head.view or arrival.slot.is_replaced:
+    async def _report_position(self, head: SnapshotHeader) -> int:
+        transfer = self.transfer
+        if transfer is None or transfer.head.view != head.view or transfer.slot.is_replaced:
             return 0
-        arrival.stream = None  # ignore whatever the old stream still delivers
-        return arrival.incoming.chunk_count
+        transfer.stream = None  # ignore whatever the old stream still delivers
+        return transfer.incoming.chunk_count
 
     def _resume(self, head: SnapshotHeader) -> SnapshotTransfer | None:
-        arrival = self.arrival
-        if arrival is None or arrival.head.view != head.view or arrival.slot.is_replaced:
+        transfer = self.transfer
+        if transfer is None or transfer.head.view != head.view or transfer.slot.is_replaced:
             return None
-        return arrival if arrival.incoming.chunk_count == head.first_chunk else None
+        return transfer if transfer.incoming.chunk_count == head.first_chunk else None
 
     async def _begin(self, head: SnapshotHeader, incoming: IncomingSnapshot) -> SnapshotTransfer | None:
         store = self._node.store
         slot = store.slot_of(head.range_id, head.message.to)
-        if slot is None or self._is_busy(head) or not self._give_up():
+        if slot is None or self._is_busy(head) or not self._discard_transfer():
             return None
         if not slot.replica.raft.needs(head.message):
-            store.on_snapshot(
-                head.range_id, incoming, head.message
-            )  # Raft reports its position to the leader
+            # Raft reports its position to the leader.
+            store.on_snapshot(head.range_id, incoming, head.message)
             return None
-        arrival = self.arrival = SnapshotTransfer(slot, head, incoming)
-        await self._clear_overlaps(arrival)
-        return arrival if self.arrival is arrival and store.may_hold(slot, incoming.descriptor) else None
+        transfer = self.transfer = SnapshotTransfer(slot, head, incoming)
+        await self._clear_overlaps(transfer)
+        return transfer if self.transfer is transfer and store.may_hold(slot, incoming.descriptor) else None
 
     def _is_busy(self, head: SnapshotHeader) -> bool:
         """Return whether another range's snapshot is arriving, or is worth waiting for."""
-        other = self.arrival
+        other = self.transfer
         if other is None or other.head.range_id == head.range_id or self._now_us() - other.heard_us > IDLE_US:
             return False
         return other.stream is not None or other.incoming.in_place
 
-    async def _clear_overlaps(self, arrival: SnapshotTransfer) -> None:
+    async def _clear_overlaps(self, transfer: SnapshotTransfer) -> None:
         """Deal with overlapping replicas. One that was merged into this range is destroyed along with the state that
         needed it (G14). Any other is passed to replica GC."""
         store = self._node.store
-        slot = arrival.slot
-        coming = arrival.incoming.descriptor
+        slot = transfer.slot
+        descriptor = transfer.incoming.descriptor
         for other in list(store.slots.values()):
             state = other.replica.state
-            if other is slot or state is None or not coming.overlaps(state.descriptor):
+            if other is slot or state is None or not descriptor.overlaps(state.descriptor):
                 continue
-            keeper = self._replica_gc.pending_merge_of(state)
-            if not coming.has_merged(state.descriptor) or keeper not in (None, slot):
+            left_neighbour = self._replica_gc.pending_merge_of(state)
+            if not descriptor.has_merged(state.descriptor) or left_neighbour not in (None, slot):
                 self._replica_gc.suspect(state.range_id)
-            elif keeper is None or (
-                slot.replica.raft.needs(arrival.head.message) and store.uninitialize(slot)
+            elif left_neighbour is None or (
+                slot.replica.raft.needs(transfer.head.message) and store.uninitialize(slot)
             ):
-                if ending := store.destroy(other):
-                    await asyncio.shield(ending)
+                if destruction := store.destroy(other):
+                    await asyncio.shield(destruction)
 
-    async def _take(self, arrival: SnapshotTransfer, chunk: bytes) -> bool:
+    async def _store_chunk(self, transfer: SnapshotTransfer, chunk: bytes) -> bool:
         """Store the next chunk. Returns False if the snapshot is abandoned."""
         store = self._node.store
-        slot = arrival.slot
-        incoming = arrival.incoming
+        slot = transfer.slot
+        incoming = transfer.incoming
         incoming.take(chunk)
-        arrival.heard_us = self._now_us()
-        if not incoming.in_place and self._stays_in_memory(arrival):
+        transfer.heard_us = self._now_us()
+        if not incoming.in_place and self._stays_in_memory(transfer):
             return True
-        wanted = not slot.gone and store.takes_entries and slot.replica.raft.needs(arrival.head.message)
+        wanted = not slot.gone and store.takes_entries and slot.replica.raft.needs(transfer.head.message)
         if wanted and not incoming.in_place:
             wanted = store.may_hold(slot, incoming.descriptor) and store.uninitialize(
                 slot, incoming.descriptor
             )
         if not wanted:
-            self._give_up()
+            self._discard_transfer()
             return False
         batch = WriteBatch()
         for key, value in incoming.pairs:
@@ -162,11 +162,11 @@ class SnapshotReceiver:
             await store.sync()
         return True
 
-    def _stays_in_memory(self, arrival: SnapshotTransfer) -> bool:
+    def _stays_in_memory(self, transfer: SnapshotTransfer) -> bool:
         """Return whether the snapshot stays in memory. Earlier releases cannot open a store with a partial snapshot. A
         frozen range is small, and its left neighbour may need its state at any moment."""
-        state = arrival.slot.replica.state
-        incoming = arrival.incoming
+        state = transfer.slot.replica.state
+        incoming = transfer.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
         return (
             incoming.size_bytes <= GATHERED_BYTES_MAX
@@ -174,14 +174,14 @@ class SnapshotReceiver:
             or self._node.version_in_use < Since.STREAMED_SNAPSHOTS
         )
 
-    def _give_up(self) -> bool:
+    def _discard_transfer(self) -> bool:
         """Forget the snapshot, and delete its chunks unless they were installed. Returns False while it is
         installing."""
-        arrival = self.arrival
-        if arrival is not None:
-            if arrival.slot.is_replaced:
+        transfer = self.transfer
+        if transfer is not None:
+            if transfer.slot.is_replaced:
                 return False
-            self.arrival = arrival.stream = None
-            if arrival.slot.partial is not None:
-                self._node.store.uninitialize(arrival.slot)
+            self.transfer = transfer.stream = None
+            if transfer.slot.partial is not None:
+                self._node.store.uninitialize(transfer.slot)
         return True

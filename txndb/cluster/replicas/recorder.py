@@ -28,9 +28,16 @@ class Recorder:
 
     def begin(self, kind: str, range_id: int, request: api.Request, call: tuple[int, int] | None) -> Span:
         """Start a span, which must be passed to `end`."""
-        own = call is None or call[0] == self._node
+        is_local = call is None or call[0] == self._node
         return Span(
-            self._node, kind, type(request).__name__, range_id, self.now_us(), 0, TRACED.get() * own, call
+            node=self._node,
+            kind=kind,
+            request=type(request).__name__,
+            range_id=range_id,
+            start_us=self.now_us(),
+            end_us=0,
+            statement=TRACED.get() if is_local else 0,
+            call=call,
         )
 
     def end(self, span: Span) -> None:
@@ -66,7 +73,10 @@ class Recorder:
                         waiting[handle] = replace(span, kind=reasons[handle], start_us=self.now_us())
 
     def on_flush(self, range_ids: list[int]) -> None:
-        self._syncing = [Span(self._node, SYNC, "", range_id, self.now_us(), 0) for range_id in range_ids]
+        self._syncing = [
+            Span(node=self._node, kind=SYNC, request="", range_id=range_id, start_us=self.now_us(), end_us=0)
+            for range_id in range_ids
+        ]
 
     def on_flushed(self) -> None:
         while self._syncing:

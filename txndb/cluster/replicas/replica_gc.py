@@ -18,8 +18,8 @@ from txndb.ranges.state import RangeState
 from txndb.versions import Since
 
 LEADERLESS_US: Final = 3_000_000
-ASKING_US: Final = 3_000_000
-ASKING_MAX: Final = 8
+CHECK_TIMEOUT_US: Final = 3_000_000
+CHECKS_MAX: Final = 8
 
 
 class ReplicaGC:
@@ -28,31 +28,31 @@ class ReplicaGC:
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
         self._suspects: dict[RangeId, None] = {}
-        self._asking: set[RangeId] = set()
+        self._checking: set[RangeId] = set()
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Check whether frozen or leaderless replicas are obsolete. Called about once a second."""
         now_us = self._node.env.time.monotonic_us()
         for range_id, slot in self._node.store.slots.items():
             replica = slot.replica
             frozen = replica.state is not None and replica.state.freeze is not None
             if frozen or replica.raft.leaderless_us(now_us) > LEADERLESS_US:
                 self._suspects[range_id] = None
-        self._ask_next()
+        self._check_suspects()
 
-    def on_descriptor(self, told: RangeDescriptor) -> None:
+    def on_descriptor(self, descriptor: RangeDescriptor) -> None:
         """Suspect the local replica if a descriptor from a peer has removed it."""
-        slot = self._node.store.slots.get(told.range_id)
-        if slot is not None and told.has_removed(slot.replica.replica_id):
-            self.suspect(told.range_id)
+        slot = self._node.store.slots.get(descriptor.range_id)
+        if slot is not None and descriptor.has_removed(slot.replica.replica_id):
+            self.suspect(descriptor.range_id)
 
     def suspect(self, range_id: RangeId) -> None:
-        """Ask about a replica soon."""
+        """Schedule a check of whether the local replica of a range is obsolete."""
         self._suspects[range_id] = None
-        self._ask_next()
+        self._check_suspects()
 
     def pending_merge_of(self, state: RangeState) -> Slot | None:
-        """The left neighbour here that has yet to apply the merge of a frozen range, or its refusal."""
+        """Return a frozen range's left neighbour on this node, if it has yet to apply the merge or its refusal."""
         if state.freeze is None:
             return None
         left = self._node.store.slots.get(state.freeze.left.range_id)
@@ -60,25 +60,31 @@ class ReplicaGC:
             return None
         return left if left.replica.state.descriptor == state.freeze.left else None
 
-    def _ask_next(self) -> None:
+    def _check_suspects(self) -> None:
         while (
-            self._suspects and len(self._asking) < ASKING_MAX and self._node.version_in_use >= Since.PLACEMENT
+            self._suspects
+            and len(self._checking) < CHECKS_MAX
+            and self._node.version_in_use >= Since.PLACEMENT
         ):
             range_id = next(iter(self._suspects))
             del self._suspects[range_id]
             slot = self._node.store.slots.get(range_id)
-            if slot is not None and range_id not in self._asking and (known := self._known(slot)):
-                self._asking.add(range_id)
-                self._node.spawn(self._ask(slot, known), f"stray r{range_id}")
+            if (
+                slot is not None
+                and range_id not in self._checking
+                and (last_descriptor := self._last_descriptor(slot))
+            ):
+                self._checking.add(range_id)
+                self._node.spawn(self._destroy_if_removed(slot, last_descriptor), f"stray r{range_id}")
 
-    def _known(self, slot: Slot) -> RangeDescriptor | None:
+    def _last_descriptor(self, slot: Slot) -> RangeDescriptor | None:
         """Return the last known descriptor. For a replica that never had a state, it comes from the range cache."""
         range_id = slot.replica.range_id
         return self._node.store.last_descriptor_of(range_id) or self._node.sender.cache.of_range(range_id)
 
-    async def _ask(self, slot: Slot, known: RangeDescriptor) -> None:
+    async def _destroy_if_removed(self, slot: Slot, last_descriptor: RangeDescriptor) -> None:
         try:
-            if await self._is_removed(slot, known):
+            if await self._is_removed(slot, last_descriptor):
                 state = slot.replica.state
                 if state is None or self.pending_merge_of(state) is None:
                     self._node.store.destroy(slot)
@@ -86,14 +92,14 @@ class ReplicaGC:
             slot.replica.wake()  # a quiescent replica would never be checked again
             self._node.store.process_outputs(slot.replica)
         finally:
-            self._asking.discard(known.range_id)
-        self._ask_next()
+            self._checking.discard(last_descriptor.range_id)
+        self._check_suspects()
 
-    async def _is_removed(self, slot: Slot, known: RangeDescriptor) -> bool:
+    async def _is_removed(self, slot: Slot, last_descriptor: RangeDescriptor) -> bool:
         sender = self._node.sender
         answer: api.Description = await sender.describe(
-            known.start, sender.deadline_us(ASKING_US), measure=False
+            last_descriptor.start, sender.deadline_us(CHECK_TIMEOUT_US), measure=False
         )
-        if answer.descriptor.range_id == known.range_id:
+        if answer.descriptor.range_id == last_descriptor.range_id:
             return answer.descriptor.has_removed(slot.replica.replica_id)
-        return answer.descriptor.has_merged(known)
+        return answer.descriptor.has_merged(last_descriptor)

@@ -26,7 +26,7 @@ RESUME_S: Final = 5.0
 """How long the receiver of a broken stream is asked how far it got."""
 ASK_EVERY_S: Final = 0.25
 RESUMED_CHUNKS_MIN = 8
-"""A shorter stream starts over."""
+"""A broken stream is resumed only if it has at least this many chunks. A shorter one starts over."""
 ROOM_S: Final = 10
 """Throttled writes would fill the rest of the retained log in this time."""
 
@@ -39,7 +39,7 @@ class SnapshotSender:
         self.in_progress: tuple[RangeId, ReplicaId] | None = None
         self.waiting: dict[tuple[RangeId, ReplicaId], Replica] = {}
         self.sent_bytes = self.resumed_count = 0
-        self._bound: asyncio.Timeout | None = None
+        self._stream_timeout: asyncio.Timeout | None = None
         """The timeout of the running stream."""
         self._running = False
 
@@ -55,10 +55,10 @@ class SnapshotSender:
         for key in [key for key in self.waiting if node_of(key[1]) == peer]:
             self._report(self.waiting.pop(key), key[1], 0)
         if self.in_progress is not None and node_of(self.in_progress[1]) == peer:
-            bound = self._bound
-            self._bound = None
-            if bound is not None and not bound.expired():
-                bound.reschedule(0)
+            stream_timeout = self._stream_timeout
+            self._stream_timeout = None
+            if stream_timeout is not None and not stream_timeout.expired():
+                stream_timeout.reschedule(0)
 
     async def _send_all(self) -> None:
         try:
@@ -90,8 +90,8 @@ class SnapshotSender:
         position = 0
         while True:
             try:
-                async with asyncio.timeout(STALL_S) as self._bound:
-                    chunks = self._paced(replica, outgoing, proposed)
+                async with asyncio.timeout(STALL_S) as self._stream_timeout:
+                    chunks = self._pace_chunks(replica, outgoing, proposed)
                     answer = await env.transport.send_snapshot(node_of(to), outgoing.header, chunks)
                 return outgoing.index if answer == b"ok" else 0
             except (UnavailableError, ProtocolError, LimitError, TimeoutError) as error:
@@ -101,14 +101,14 @@ class SnapshotSender:
                     f"snapshot of range {replica.range_id} to node {node_of(to)}: {str(error) or 'no answer'}"
                 )
             finally:
-                self._bound = None
+                self._stream_timeout = None
             before = position
-            position = await self._position(replica, outgoing)
+            position = await self._ask_position(replica, outgoing)
             if position <= before or not outgoing.resume_from(position):
                 return 0
             self.resumed_count += 1
 
-    async def _position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
+    async def _ask_position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
         """Return how many chunks the receiver has, or 0 if it does not answer or resuming is pointless."""
         if self._node.version_in_use < Since.STREAMED_SNAPSHOTS:
             return 0
@@ -122,24 +122,25 @@ class SnapshotSender:
                 return position
         return 0
 
-    async def _paced(
+    async def _pace_chunks(
         self, replica: Replica, outgoing: OutgoingSnapshot, proposed: int
     ) -> AsyncIterator[bytes]:
         """Yield the chunks at the permitted rate. `proposed` is `replica.proposed_bytes` when the view was made."""
         loop = asyncio.get_running_loop()
-        kept = self._node.options.raft.keep_bytes
+        retained_bytes = self._node.options.raft.keep_bytes
         message = outgoing.head.message
         async for chunk in outgoing.chunks():
             if replica.raft.term != message.term or not _is_due(replica, message.to):
-                raise UnavailableError("it is not needed any more")
+                raise UnavailableError("the snapshot is no longer needed")
             began_s = loop.time()
-            if self._bound is not None and not self._bound.expired():
-                self._bound.reschedule(began_s + STALL_S)
+            if self._stream_timeout is not None and not self._stream_timeout.expired():
+                self._stream_timeout.reschedule(began_s + STALL_S)
             yield chunk
             self.sent_bytes += len(chunk)
-            room = kept * 3 // 4 - (replica.proposed_bytes - proposed)  # the log adds to each entry
-            if room < kept // 4:
-                replica.pace_bytes_per_s = max(1, room // ROOM_S)
+            # The last quarter is left for the log's overhead on each entry.
+            room_bytes = retained_bytes * 3 // 4 - (replica.proposed_bytes - proposed)
+            if room_bytes < retained_bytes // 4:
+                replica.pace_bytes_per_s = max(1, room_bytes // ROOM_S)
             else:
                 await asyncio.sleep(
                     began_s + len(chunk) / self._node.policy.settings.snapshot_rate - loop.time()

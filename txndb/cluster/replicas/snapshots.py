@@ -1,4 +1,4 @@
-"""A range's snapshot on the wire: a header, lists of pairs, and last how many pairs there were (rules P4, G8).
+"""A range's snapshot on the wire: a header, lists of pairs, and finally the number of pairs (rules P4, G8).
 
 The sender makes all its iterators in one step of the loop, so they see one engine state: an iterator pins its view.
 Header and chunks are a chain of checksums, whatever carries them (`txndb.cluster.wire.envelopes`). A stream that broke
@@ -68,7 +68,7 @@ class OutgoingSnapshot:
             to, replica.replica_id, replica.raft.term, self.index, state.applied_term, state.descriptor.config
         )
         self.head = SnapshotHeader(replica.range_id, message, settings, applied)
-        self._unread = _in_chunks(chain(*[engine.iterate(start, end) for start, end in state.spans()]))
+        self._unread = _encode_chunks(chain(*[engine.iterate(start, end) for start, end in state.spans()]))
         self._resendable: deque[bytes] = deque(maxlen=RESEND_CHUNKS_MAX)
         self.read_count = 0
         self.resume_from(0)
@@ -77,14 +77,14 @@ class OutgoingSnapshot:
         """Reset `header` and `chunks` to a stream that starts at this chunk. Returns False if it is no longer held."""
         if not 0 <= self.read_count - position <= len(self._resendable):
             return False
-        self._again = list(self._resendable)[len(self._resendable) - (self.read_count - position) :]
+        self._to_resend = list(self._resendable)[len(self._resendable) - (self.read_count - position) :]
         self._chain = Chain()
         self.header = self._chain.seal(_encode(msgspec.structs.replace(self.head, first_chunk=position)))
         return True
 
     async def chunks(self) -> AsyncIterator[bytes]:
         """Yield the chunks that follow `header`. Call it once for each header."""
-        for chunk in self._again:
+        for chunk in self._to_resend:
             yield self._chain.seal(chunk)
         for chunk in self._unread:
             self._resendable.append(chunk)
@@ -92,7 +92,7 @@ class OutgoingSnapshot:
             yield self._chain.seal(chunk)
 
 
-def _in_chunks(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
+def _encode_chunks(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
     chunk: Pairs = []
     size = count = 0
     for pair in pairs:
@@ -121,28 +121,30 @@ class IncomingSnapshot:
         """Whether any pairs were written to the engine."""
         self.chunk_count = self.size_bytes = 0
         self._pair_count = 0
-        self._announced: int | None = None
+        self._announced_pair_count: int | None = None
 
     def take(self, chunk: bytes) -> None:
         """Add the next chunk, without its envelope."""
         try:
-            found = _decode_chunk(chunk)
+            pairs_or_count = _decode_chunk(chunk)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise ProtocolError(f"not a chunk of a snapshot: {error}") from error
-        if self._announced is not None:
-            raise DamagedError("a snapshot goes on after its end")
+        if self._announced_pair_count is not None:
+            raise DamagedError(
+                f"the snapshot of range {self.descriptor.range_id} has data after its last chunk"
+            )
         self.chunk_count += 1
         self.size_bytes += len(chunk)
-        if isinstance(found, int):
-            self._announced = found
+        if isinstance(pairs_or_count, int):
+            self._announced_pair_count = pairs_or_count
         else:
-            self.pairs += found
-            self._pair_count += len(found)
+            self.pairs += pairs_or_count
+            self._pair_count += len(pairs_or_count)
 
     def must_be_whole(self) -> None:
         """Raise `DamagedError` unless the stream ended with the right number of pairs."""
-        if self._announced != self._pair_count:
-            raise DamagedError("a snapshot arrived without its end")
+        if self._announced_pair_count != self._pair_count:
+            raise DamagedError(f"the snapshot of range {self.descriptor.range_id} is incomplete")
 
 
 def read_header(header: bytes) -> tuple[SnapshotHeader, IncomingSnapshot]:
@@ -153,7 +155,9 @@ def read_header(header: bytes) -> tuple[SnapshotHeader, IncomingSnapshot]:
         applied = read_applied(head.applied)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ProtocolError(f"not a snapshot stream: {error}") from error
-    said = (head.range_id, head.message.index, head.message.index_term, head.message.config)
-    if said != (descriptor.range_id, applied.index, applied.term, descriptor.config):
-        raise ProtocolError("a snapshot contradicts itself")  # it might take another range's place
+    declared = (head.range_id, head.message.index, head.message.index_term, head.message.config)
+    if declared != (descriptor.range_id, applied.index, applied.term, descriptor.config):
+        raise ProtocolError(
+            f"the snapshot header of range {head.range_id} contradicts the state that it carries"
+        )  # Such a snapshot might replace another range.
     return head, IncomingSnapshot(descriptor, head.settings, head.applied)
