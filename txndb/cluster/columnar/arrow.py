@@ -35,7 +35,7 @@ class VersionConverter:
         """A column is removed for good when it has a value that DuckDB cannot hold exactly (rule V5)."""
         width = max(self.summaries, default=-1) + 1
         missing = {column.position: column.missing for column in table.columns}
-        self._decode = part_decoder(["str"] * width, [missing.get(at) for at in range(width)], missing)
+        self._decode = part_decoder(["str"] * width, [missing.get(index) for index in range(width)], missing)
 
     def convert(
         self, keys: Sequence[bytes], born: Sequence[int], died: Sequence[int], rows: Sequence[bytes]
@@ -48,24 +48,24 @@ class VersionConverter:
             position = column.position
             if position in self.summaries:
                 try:
-                    values, scales, summary = _converted(
+                    values, scales, summary = _convert_column(
                         column, list(map(attrgetter(f"c{position}"), decoded))
                     )
                     self.summaries[position] = self.summaries[position].merged(summary, column.kind)
                 except (ValueError, TypeError, ArithmeticError):
                     del self.summaries[position]
             if position not in self.summaries:
-                values, scales, _ = _converted(column, [None] * len(rows))
+                values, scales, _ = _convert_column(column, [None] * len(rows))
             arrays[f"c{position}"] = values
             if column.kind == "decimal":
                 arrays[f"s{position}"] = scales
         return pa.record_batch(arrays)
 
 
-def _converted(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, ColumnSummary]:
+def _convert_column(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, ColumnSummary]:
     """Return a column's values, the scales of numerics, and their summary."""
     if column.kind == "decimal":
-        return _numerics(stored, _TYPES[column.duckdb_type])
+        return _convert_numerics(stored, _TYPES[column.duckdb_type])
     values = pa.array(stored, _TYPES[column.duckdb_type])
     summary = ColumnSummary()
     if column.kind in ("int", "float") and values.null_count < len(values):
@@ -73,28 +73,31 @@ def _converted(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, Colum
         if column.kind == "int":
             summary = ColumnSummary(max(int(numbers.max()), -int(numbers.min())).bit_length())
         elif np.signbit(numbers[numbers == 0]).any():
-            raise ValueError("DuckDB's compression takes -0 for 0")
+            raise ValueError("DuckDB's compression does not distinguish -0 from 0")
         elif len(exponents := np.frexp(numbers[np.isfinite(numbers) & (numbers != 0)])[1]):
             summary = ColumnSummary(max(0, int(exponents.max())) + 1, (0, max(0, 53 - int(exponents.min()))))
     return values, None, summary
 
 
-def _numerics(stored: list[Any], arrow_type: Any) -> tuple[Any, Any, ColumnSummary]:
+def _convert_numerics(stored: list[Any], arrow_type: Any) -> tuple[Any, Any, ColumnSummary]:
     digits = {}
     scales = {}
     for text in filter(None, set(stored)):
         whole, _, fraction = (f"{Decimal(text):f}" if "E" in text else text).partition(".")
-        digits[text], scales[text] = int(whole + fraction), len(fraction)  # this refuses NaN and infinities
+        digits[text] = int(whole + fraction)  # this refuses NaN and infinities
+        scales[text] = len(fraction)
     summary = ColumnSummary()
     if scales:
         low = min(scales.values())
         high = max(scales.values())
         if high > SCALE_MAX:
             raise ValueError("a numeric has too many digits")
-        at_highest = (
-            digits.values() if low == high else [digits[k] * 10 ** (high - scales[k]) for k in digits]
+        rescaled = (
+            digits.values()
+            if low == high
+            else [digits[number] * 10 ** (high - scales[number]) for number in digits]
         )
-        summary = ColumnSummary(max(map(abs, at_highest)).bit_length(), (low, high))
+        summary = ColumnSummary(max(map(abs, rescaled)).bit_length(), (low, high))
     values = pa.array(list(map(digits.get, stored)), arrow_type)
     return values, pa.array(list(map(scales.get, stored)), pa.int8()), summary
 

@@ -28,7 +28,7 @@ UNUSED_US: Final = 3600 * 1_000_000
 REFUSED_US: Final = 600 * 1_000_000
 """A copy that was dropped for lack of room, or for an error, is not built again for this long."""
 HISTORY_US: Final = 10_000_000
-"""A copy keeps the versions of this long a past. That serves follower reads."""
+"""How long a copy retains old versions, so that it can serve follower reads."""
 BEHIND_BYTES_MAX: Final = 4 * PENDING_BYTES
 ROOM_BYTES_MIN: Final = 4 * LOG_ROOM_BYTES_MIN
 STOP_GRACE_S: Final = 0.25
@@ -49,7 +49,7 @@ class CopyReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Interest(msgspec.Struct):
-    """What a node knows of a table that queries have asked for."""
+    """The requests for one table's columnar copy on this node, and the copy if there is one."""
 
     table: CopiedTable
     asked_us: int
@@ -73,22 +73,22 @@ class NodeCopies:
         self._interests: dict[str, Interest] = {}
         self._by_start: list[Copy] = []
         self._starts: list[bytes] = []
-        self._one_build = asyncio.Lock()
+        self._build_lock = asyncio.Lock()
         self._catalog: Catalog | None = None
         self._pinned: list[CopiedTable] = []
         """The tables with columnar = on."""
-        self._begun = 0
+        self._build_count = 0
         self.is_stopping = False
 
-    # --- what queries ask for
+    # --- requests of queries
 
     def request(self, table: CopiedTable, *, at_once: bool) -> None:
-        """Count a query's wish for a copy, and begin to build it if that is enough."""
+        """Count a request for a table's copy. The build starts after `REQUESTS_BEFORE_BUILD` requests, or `at_once`."""
         now_us = self._node.env.time.monotonic_us()
         interest = self._interests.setdefault(table.name, Interest(table, now_us))
         interest.asked_us = now_us
         interest.requests = interest.requests + 1
-        if interest.copy is not None and not _serves(interest.copy, table):
+        if interest.copy is not None and not _has_all_columns(interest.copy, table):
             self._drop(interest)
         if interest.copy is None and now_us >= interest.refused_until_us:
             interest.table = table
@@ -100,7 +100,7 @@ class NodeCopies:
         interest = self._interests.get(table.name)
         if waits and interest and interest.copy and not interest.copy.is_built and interest.task:
             await asyncio.wait([interest.task])
-        if interest is None or interest.copy is None or not _serves(interest.copy, table):
+        if interest is None or interest.copy is None or not _has_all_columns(interest.copy, table):
             raise ColumnarError((interest and interest.reason) or "a table has no columnar copy yet")
         if not interest.copy.is_built:
             raise ColumnarError("a columnar copy is being built")
@@ -113,23 +113,26 @@ class NodeCopies:
 
     # --- the life of a copy
 
-    def _lowest(self) -> Timestamp:
+    def _oldest_retained_ts(self) -> Timestamp:
         return Timestamp(max(0, self._node.clock.earliest() - make_timestamp(HISTORY_US)))
 
     def _begin(self, interest: Interest) -> None:
         if self._node.store.free_bytes < ROOM_BYTES_MIN:
             interest.reason = _NO_ROOM
             return
-        self._begun += 1
-        name = f"{interest.table.name}_{self._begun}"
-        copy = interest.copy = Copy(interest.table, name, self._node.engine, self.workers, self._lowest())
-        interest.reason, interest.task = "", self._spawn(copy, self._build)
-        self._index()
+        self._build_count += 1
+        name = f"{interest.table.name}_{self._build_count}"
+        copy = interest.copy = Copy(
+            interest.table, name, self._node.engine, self.workers, self._oldest_retained_ts()
+        )
+        interest.reason = ""
+        interest.task = self._spawn(copy, self._build)
+        self._rebuild_index()
 
     async def _build(self, copy: Copy) -> None:
         await copy.create()
         while not copy.is_built:
-            async with self._one_build:
+            async with self._build_lock:
                 await self._services.scheduler.in_background(copy.build_more)
             if copy.should_fold:
                 await copy.fold()
@@ -138,7 +141,7 @@ class NodeCopies:
     async def _maintain(self, copy: Copy) -> None:
         await copy.fold()
         if copy.should_compact:
-            await copy.compact(self._lowest())
+            await copy.compact(self._oldest_retained_ts())
 
     def _spawn(self, copy: Copy, work: Callable[[Copy], Awaitable[None]]) -> asyncio.Task[None]:
         """Run a change of a copy. After any failure its contents are in doubt, and it is dropped."""
@@ -179,8 +182,15 @@ class NodeCopies:
     def _check_room(self, grown: Copy) -> None:
         """Drop the copies that were used least recently until the rest fit, or else the one that has grown."""
         limit = self._node.limits.columnar_bytes
-        held = sorted((one for one in self._interests.values() if one.copy), key=lambda one: one.asked_us)
-        for interest in held if grown.size_bytes <= limit else [one for one in held if one.copy is grown]:
+        by_last_use = sorted(
+            (candidate for candidate in self._interests.values() if candidate.copy),
+            key=lambda candidate: candidate.asked_us,
+        )
+        for interest in (
+            by_last_use
+            if grown.size_bytes <= limit
+            else [candidate for candidate in by_last_use if candidate.copy is grown]
+        ):
             if sum(copy.size_bytes for copy in self._by_start) > limit:
                 self._drop(interest, "the columnar copies have outgrown the limit columnar_bytes")
 
@@ -191,24 +201,23 @@ class NodeCopies:
         if copy is None:
             return
         copy.is_dropped = True
-        self._index()
+        self._rebuild_index()
         self._node.spawn(self._delete(copy), "dropping a columnar copy")
         if reason:
-            interest.reason, interest.refused_until_us = (
-                reason,
-                self._node.env.time.monotonic_us() + REFUSED_US,
-            )
+            interest.reason = reason
+            interest.refused_until_us = self._node.env.time.monotonic_us() + REFUSED_US
             self._node.env.event(f"the columnar copy of table {copy.table.table_id} is dropped: {reason}")
 
     async def _delete(self, copy: Copy) -> None:
         with suppress(ColumnarError):  # the whole database is being deleted, or soon will be
             await copy.drop()
 
-    # --- what the engine writes
+    # --- writes of the engine
 
-    def _index(self) -> None:
+    def _rebuild_index(self) -> None:
         self._by_start = sorted(
-            (one.copy for one in self._interests.values() if one.copy), key=lambda one: one.start
+            (interest.copy for interest in self._interests.values() if interest.copy),
+            key=lambda copy: copy.start,
         )
         self._starts = [copy.start for copy in self._by_start]
         self._node.engine.on_write = self._on_write if self._by_start else None
@@ -230,7 +239,7 @@ class NodeCopies:
     # --- periodic work
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Build, maintain and drop copies as needed. Called about once a second."""
         now_us = self._node.env.time.monotonic_us()
         self._follow_catalog()
         for table in self._pinned:
@@ -256,12 +265,15 @@ class NodeCopies:
         catalog = self._services.leases.current_catalog()
         if catalog is None or catalog is self._catalog:
             return
-        self._catalog, catalog = catalog, catalog.tracking(None)
+        self._catalog = catalog
+        catalog = catalog.tracking(None)
         catalog.name_types()
         tables = (table for database in catalog.databases() for table in catalog.tables(database.id))
         statistics = self._services.statistics.cache
         self._pinned = [
-            copied_table(one, statistics.of(one).rows) for one in tables if columnar_option(one) == "on"
+            copied_table(descriptor, statistics.of(descriptor).rows)
+            for descriptor in tables
+            if columnar_option(descriptor) == "on"
         ]
         for name, interest in list(self._interests.items()):
             table = catalog.by_id(interest.table.table_id)
@@ -273,20 +285,41 @@ class NodeCopies:
                 self._drop(self._interests.pop(name))
 
     def reports(self) -> list[CopyReport]:
-        found = []
+        reports = []
         for interest in self._interests.values():
             copy = interest.copy
-            head = (self._node.node, interest.table.table_id)
             if copy is None:
                 state = "dropped" if interest.reason else "wanted"
-                found.append(CopyReport(*head, state, None, None, None, None, interest.reason or None))
+                reports.append(
+                    CopyReport(
+                        node=self._node.node,
+                        table_id=interest.table.table_id,
+                        state=state,
+                        progress=None,
+                        versions=None,
+                        pending_versions=None,
+                        size_bytes=None,
+                        detail=interest.reason or None,
+                    )
+                )
                 continue
             progress = 1.0 if copy.is_built else min(0.99, copy.versions / max(1.0, copy.table.rows))
-            sizes = copy.versions, copy.pending_versions, copy.size_bytes
-            found.append(CopyReport(*head, "ready" if copy.is_built else "building", progress, *sizes, None))
-        return found
+            state = "ready" if copy.is_built else "building"
+            reports.append(
+                CopyReport(
+                    node=self._node.node,
+                    table_id=interest.table.table_id,
+                    state=state,
+                    progress=progress,
+                    versions=copy.versions,
+                    pending_versions=copy.pending_versions,
+                    size_bytes=copy.size_bytes,
+                    detail=None,
+                )
+            )
+        return reports
 
 
-def _serves(copy: Copy, table: CopiedTable) -> bool:
+def _has_all_columns(copy: Copy, table: CopiedTable) -> bool:
     """Whether a copy has all columns of a table, which may have gained some since the copy was begun."""
     return all(column in copy.table.columns for column in table.columns)

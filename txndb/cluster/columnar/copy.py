@@ -57,7 +57,7 @@ class Copy:
         self.clears = 0
         """How often a span of it was cleared. A query that has seen this change may have missed rows."""
         self.versions = self.size_bytes = self.pending_bytes = 0
-        """The size is that before compression."""
+        """`size_bytes` is the size before compression."""
         self._name = f"copies.{name}"
         self._engine = engine
         self._workers = workers
@@ -65,7 +65,7 @@ class Copy:
         self._last_read = b"", 0
         """The key and the timestamp of the version before `_built_to`."""
         self._pending: list[Op] = []
-        self._dead = 0
+        self._dead_count = 0
         self._lock = asyncio.Lock()
         self._converter: Any = None
 
@@ -79,28 +79,30 @@ class Copy:
 
     @property
     def is_current(self) -> bool:
-        """Whether DuckDB has all that the engine has."""
+        """Whether all changes of the engine have reached DuckDB."""
         return not self._pending and not self._lock.locked()
 
     @property
     def should_fold(self) -> bool:
-        enough = max(PENDING_VERSIONS_MIN, self.versions // PENDING_SHARE)
-        return len(self._pending) >= enough or self.pending_bytes >= PENDING_BYTES
+        threshold = max(PENDING_VERSIONS_MIN, self.versions // PENDING_SHARE)
+        return len(self._pending) >= threshold or self.pending_bytes >= PENDING_BYTES
 
     @property
     def should_compact(self) -> bool:
-        return self._dead >= max(COMPACT_VERSIONS_MIN, self.versions // COMPACT_SHARE)
+        return self._dead_count >= max(COMPACT_VERSIONS_MIN, self.versions // COMPACT_SHARE)
 
     def visible_rows(self, at: Timestamp, spans: Sequence[Span] | None, parameters: dict[str, Any]) -> str:
         """Return the subquery of the rows at a timestamp, in some spans or in all, and add its parameters."""
         parameters["at"] = at
         stamp = "CAST($at AS UBIGINT)"
-        tests = " OR ".join(self._key_test(*data_span(start, end), parameters) for start, end in spans or ())
+        tests = " OR ".join(
+            self._key_condition(*data_span(start, end), parameters) for start, end in spans or ()
+        )
         return (
             f"(SELECT * FROM {self._name} WHERE born <= {stamp} AND died > {stamp} AND ({tests or 'true'}))"
         )
 
-    def _key_test(self, start: bytes, end: bytes, parameters: dict[str, Any]) -> str:
+    def _key_condition(self, start: bytes, end: bytes, parameters: dict[str, Any]) -> str:
         tests = ["true"]
         for symbol, bound in ((">=", start), ("<", end)):
             if self.start < bound < self.end:
@@ -109,7 +111,7 @@ class Copy:
         return f"({' AND '.join(tests)})"
 
     def record(self, op: Op) -> None:
-        """Note a change that the engine has made. The build reads for itself what lies ahead of it."""
+        """Queue a change that the engine has made, unless the build has yet to read its key."""
         kind, key, value = op
         if kind == DELETE_RANGE:
             key = max(key, self.start)
@@ -125,7 +127,9 @@ class Copy:
 
     # --- changes of DuckDB's table
 
-    async def _write(self, *statements: str, parameters: Any = None, **inputs: Any) -> list[int]:
+    async def _write(
+        self, *statements: str, parameters: dict[str, Any] | None = None, **inputs: Any
+    ) -> list[int]:
         if self.is_dropped:
             raise ColumnarError("the copy was dropped")
         return await self._workers.write([(sql, parameters or {}) for sql in statements], inputs)
@@ -136,7 +140,8 @@ class Copy:
         columns = ["key BLOB", "born UBIGINT", "died UBIGINT"]
         for column in self.table.columns:
             columns.append(f"c{column.position} {column.duckdb_type}")
-            columns += [f"s{column.position} TINYINT"] * (column.kind == "decimal")
+            if column.kind == "decimal":
+                columns.append(f"s{column.position} TINYINT")
         await self._write(f"CREATE TABLE {self._name} ({', '.join(columns)})")
 
     async def drop(self) -> None:
@@ -151,7 +156,7 @@ class Copy:
                 await asyncio.sleep(0)
                 batches.append(self._read_page())
                 size += batches[-1].nbytes
-            await self._write(f"INSERT INTO {self._name} FROM given", given=self._counted(batches))
+            await self._write(f"INSERT INTO {self._name} FROM given", given=self._combine_and_count(batches))
             if self._built_to == self.end:
                 await self._workers.checkpoint()
                 self.is_built = True
@@ -162,29 +167,29 @@ class Copy:
         born = []
         died = []
         rows = []
-        prefix = len(self.start)
+        prefix_length = len(self.start)
         iterate = self._engine.iterate
-        (row, newer) = self._last_read
+        (row, newer_ts) = self._last_read
         pairs = iterate(self._built_to, self.end)
-        passed = 0
+        skipped_count = 0
         size = 0
         self._built_to = self.end
         while (pair := next(pairs, None)) is not None:
             key, stored = pair
             if key[:-8] != row:
                 row = key[:-8]
-                newer = TIMESTAMP_MAX
-                passed = 0
-            elif newer <= self.lowest:
-                if (passed := passed + 1) == WALK_MAX:
+                newer_ts = TIMESTAMP_MAX
+                skipped_count = 0
+            elif newer_ts <= self.lowest:
+                if (skipped_count := skipped_count + 1) == WALK_MAX:
                     pairs = iterate(row + b"\xff" * 9, self.end)
                 continue
             at = TIMESTAMP_MAX - int.from_bytes(key[-8:], "big")
-            keys.append(row[prefix:])
+            keys.append(row[prefix_length:])
             born.append(at)
-            died.append(newer if stored else at)
+            died.append(newer_ts if stored else at)
             rows.append(stored and decode_value(stored))
-            newer = at
+            newer_ts = at
             size = size + len(stored)
             if len(keys) >= STEP_VERSIONS or size >= STEP_BYTES:
                 self._built_to = key + b"\0"
@@ -192,7 +197,7 @@ class Copy:
                 break
         return self._converter.convert(keys, born, died, rows)
 
-    def _counted(self, batches: list[Any]) -> Any:
+    def _combine_and_count(self, batches: list[Any]) -> Any:
         table = self._workers.arrow.table_of(batches)
         self.versions += table.num_rows
         self.size_bytes += table.nbytes
@@ -208,7 +213,7 @@ class Copy:
                 ops = list(group)
                 for _, start, end in ops if is_clear else ():
                     parameters: dict[str, Any] = {}
-                    await self._delete(self._key_test(start, end, parameters), parameters)
+                    await self._delete(self._key_condition(start, end, parameters), parameters)
                 if puts := [op for op in ops if op[0] == PUT]:
                     await self._add(puts)
                 if collected := [key for kind, key, _ in ops if kind == DELETE]:
@@ -242,11 +247,11 @@ class Copy:
             f"INSERT INTO {self._name} FROM given",
             f"UPDATE {self._name} AS old SET died = successor FROM ({successors}) WHERE old.rowid = id",
             "COMMIT",
-            given=self._counted(batches),
+            given=self._combine_and_count(batches),
         )
-        self._dead += ended
+        self._dead_count += ended
 
-    async def _delete(self, condition: str, parameters: Any = None, **inputs: Any) -> None:
+    async def _delete(self, condition: str, parameters: dict[str, Any] | None = None, **inputs: Any) -> None:
         (count,) = await self._write(
             f"DELETE FROM {self._name} WHERE {condition}", parameters=parameters, **inputs
         )
@@ -257,6 +262,6 @@ class Copy:
         """Remove the versions that no query at or above `lowest` sees."""
         async with self._lock:
             self.lowest = max(self.lowest, lowest)
-            self._dead = 0
+            self._dead_count = 0
             await self._delete("died <= $lowest AND died > born", {"lowest": self.lowest})
             await self._workers.checkpoint()

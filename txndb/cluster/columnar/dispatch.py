@@ -45,7 +45,7 @@ SLOW_S: Final = 0.5
 SLOW_SHARE: Final = 0.1
 """A replica is slow after `SLOW_S` plus this share of the time that the statement would take on rows."""
 GIVE_UP_US: Final = 10_000_000
-"""A replica is given up after this, plus all of that time."""
+"""A call to a replica times out after this, plus the time that the statement would take on rows."""
 
 
 @cache
@@ -101,7 +101,10 @@ class ClusterCopies(ColumnarCopies):
             [node.node, *(node.live_peers if node.version_in_use >= Since.COLUMNAR_COPIES else ())]
         )
         answers = await gather(
-            [node.member_calls.ask(one, _REPORTS, True, list[CopyReport]) for one in nodes]
+            [
+                node.member_calls.ask(member, _REPORTS, question=True, answer=list[CopyReport])
+                for member in nodes
+            ]
         )
         return [report for answer in answers for report in answer or ()]
 
@@ -122,12 +125,14 @@ class ClusterCopies(ColumnarCopies):
         pieces = []
         while start < end:
             try:
-                found = await sender.describe(start, sender.deadline_us(GIVE_UP_US), measure=False)
+                description = await sender.describe(start, sender.deadline_us(GIVE_UP_US), measure=False)
             except TxndbError as error:
                 raise ColumnarError(error.message) from error
-            reached = min(end, found.descriptor.end)
-            pieces.append(Piece((start, reached), found.descriptor.nodes(), (node_of(found.leaseholder),)))
-            start = reached
+            piece_end = min(end, description.descriptor.end)
+            pieces.append(
+                Piece((start, piece_end), description.descriptor.nodes(), (node_of(description.leaseholder),))
+            )
+            start = piece_end
         return pieces
 
     async def _on_task(self, task: Task) -> Reply:
@@ -146,20 +151,22 @@ class ClusterCopies(ColumnarCopies):
         """Divide pieces among nodes that have not been tried, and return replies that cover each piece once."""
         shares: dict[NodeId, list[Piece]] = {}
         for piece in pieces:
-            able = [one for one in piece.holders if one not in tried and self._is_live(one)]
-            if not able:
+            candidates = [node for node in piece.holders if node not in tried and self._is_live(node)]
+            if not candidates:
                 raise ColumnarError("no replica of a range can answer")
-            chosen = min(able, key=lambda one: (piece.leaseholders.count(one), len(shares.get(one, ()))))
+            chosen = min(
+                candidates, key=lambda node: (piece.leaseholders.count(node), len(shares.get(node, ())))
+            )
             shares.setdefault(chosen, []).append(piece)
         parts = await in_parallel(
-            self._part(task, share, one, tried | {one}) for one, share in shares.items()
+            self._compute_with_fallback(task, share, node, tried | {node}) for node, share in shares.items()
         )
         return [reply for part in parts for reply in part]
 
     def _is_live(self, node: NodeId) -> bool:
         return node == self.node.node or node in self.node.live_peers
 
-    async def _part(
+    async def _compute_with_fallback(
         self, task: Task, pieces: list[Piece], node: NodeId, tried: frozenset[NodeId]
     ) -> list[Reply]:
         """Have one node compute some pieces, and others too if it fails or is slow."""
@@ -168,7 +175,7 @@ class ClusterCopies(ColumnarCopies):
             await asyncio.wait(attempts, timeout=SLOW_S + SLOW_SHARE * task.demand.row_cost_us / 1e6)
             if not _has_succeeded(attempts[0]):
                 attempts.append(asyncio.ensure_future(self.compute(task, pieces, tried)))
-            while (running := [one for one in attempts if not one.done()]) and not any(
+            while (running := [attempt for attempt in attempts if not attempt.done()]) and not any(
                 map(_has_succeeded, attempts)
             ):
                 await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
@@ -206,12 +213,14 @@ class RemoteRead:
     def __init__(self, cluster: ClusterCopies, demand: Demand, pieces: list[list[Piece]]) -> None:
         self._cluster = cluster
         self._demand = demand
-        self._pieces = {table.name: own for table, own in zip(demand.tables, pieces, strict=True)}
-        every = [piece for own in pieces for piece in own]
-        holders = Counter(node for piece in every for node in piece.holders)
-        whole = tuple(node for node, count in holders.items() if count == len(every))
-        self._whole = Piece(None, whole, tuple(piece.leaseholders[0] for piece in every))
-        self.is_distributed = not whole
+        self._pieces = {
+            table.name: table_pieces for table, table_pieces in zip(demand.tables, pieces, strict=True)
+        }
+        all_pieces = [piece for table_pieces in pieces for piece in table_pieces]
+        holders = Counter(node for piece in all_pieces for node in piece.holders)
+        full_holders = tuple(node for node, count in holders.items() if count == len(all_pieces))
+        self._whole = Piece(None, full_holders, tuple(piece.leaseholders[0] for piece in all_pieces))
+        self.is_distributed = not full_holders
         self.summaries: Summaries = {}
         self.nodes: set[int] = set()
 
@@ -224,22 +233,26 @@ class RemoteRead:
     async def prepare(self) -> None:
         """Gather the summaries. All tables are asked for even if one fails, so that all copies get built."""
         tables: Sequence[CopiedTable | None] = self._demand.tables if self.is_distributed else [None]
-        kinds = {(one.name, c.position): c.kind for one in self._demand.tables for c in one.columns}
+        kinds = {
+            (copied.name, column.position): column.kind
+            for copied in self._demand.tables
+            for column in copied.columns
+        }
         for replies in await gather([self._compute(table, None) for table in tables]):
-            for name, found in (item for reply in replies for item in reply.summaries.items()):
-                known = self.summaries.get(name, found)
+            for name, received in (item for reply in replies for item in reply.summaries.items()):
+                known = self.summaries.get(name, received)
                 self.summaries[name] = {
-                    at: summary.merged(found[at], kinds[name, at])
-                    for at, summary in known.items()
-                    if at in found and (name, at) in kinds
+                    position: summary.merged(received[position], kinds[name, position])
+                    for position, summary in known.items()
+                    if position in received and (name, position) in kinds
                 }
 
     async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
         cluster = self._cluster
         workers = self._cluster.copies.workers
         await workers.start()
-        asked = [(one.table, one.sql) for one in fragments] if self.is_distributed else [(None, sql)]
-        results = await in_parallel(self._compute(*one) for one in asked)
+        queries = [(part.table, part.sql) for part in fragments] if self.is_distributed else [(None, sql)]
+        results = await in_parallel(self._compute(*query) for query in queries)
         self.nodes.update(reply.node for replies in results for reply in replies)
         if sum(len(reply.arrow) for replies in results for reply in replies) > cluster.result_bytes_max:
             raise ColumnarError("the results of other nodes are too large to hold in memory")

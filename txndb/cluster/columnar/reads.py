@@ -24,7 +24,7 @@ from txndb.sql.catalog.columnar import ColumnarSql, Demand, Summaries
 
 T = TypeVar("T")
 CATCH_UP_S: Final = 5.0
-"""How long a range may take to answer and be applied. After that the rows are read, which can wait longer."""
+"""How long a replica may take to catch up. After that the statement reads the row store, which can wait longer."""
 
 
 class Task(msgspec.Struct, frozen=True, array_like=True):
@@ -68,13 +68,17 @@ class LocalReads:
     def replicas(self, start: bytes, end: bytes) -> list[RangeState]:
         """Return this node's replicas of a span in key order, or none if it lacks some."""
         states = (slot.replica.state for slot in self._node.store.slots.values())
-        found = [one for one in states if one and one.descriptor.start < end and start < one.descriptor.end]
-        found.sort(key=lambda one: one.descriptor.start)
-        for state in found:
+        overlapping = [
+            replica
+            for replica in states
+            if replica and replica.descriptor.start < end and start < replica.descriptor.end
+        ]
+        overlapping.sort(key=lambda replica: replica.descriptor.start)
+        for state in overlapping:
             if state.descriptor.start > start:
                 return []
             start = state.descriptor.end
-        return found if start >= end else []
+        return overlapping if start >= end else []
 
     async def prepare(self, task: Task) -> CurrentCopies:
         """Bring the copies up to the task's snapshot. Raises `ColumnarError`."""
@@ -105,7 +109,10 @@ class LocalReads:
             text = text.replace(
                 copy.table.placeholder, copy.visible_rows(task.demand.at, task.spans, parameters)
             )
-        if any(task.summaries.get(name, {}).keys() - own.keys() for name, own in current.summaries.items()):
+        if any(
+            task.summaries.get(name, {}).keys() - summaries.keys()
+            for name, summaries in current.summaries.items()
+        ):
             raise ColumnarError("a column has a value that a copy cannot hold")
         result = await self.query(task.demand, ColumnarSql(text, parameters), {}, bytes_max)
         current.check()
@@ -140,13 +147,13 @@ class LocalReads:
         sender = self._node.sender
         while start < end:
             deadline_us = sender.deadline_us()
-            reached = min(end, (await sender.route(start, deadline_us)).end)
-            answer = await sender.send(start, api.ReadIndex(at, start, reached), deadline_us)
+            piece_end = min(end, (await sender.route(start, deadline_us)).end)
+            answer = await sender.send(start, api.ReadIndex(at, start, piece_end), deadline_us)
             if isinstance(answer, api.AppliedIndex):
                 state = await self._applied(answer.range_id, answer.index)
-                if not state.descriptor.contains_span(start, reached) or at < state.gc_threshold:
+                if not state.descriptor.contains_span(start, piece_end) or at < state.gc_threshold:
                     raise ColumnarError("a range has changed meanwhile")
-                start = reached
+                start = piece_end
 
     async def _applied(self, range_id: RangeId, index: int) -> RangeState:
         while True:

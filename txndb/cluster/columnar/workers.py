@@ -29,8 +29,8 @@ class DuckWorkers:
         self._database: DuckDatabase | None = None
         self._writer: IoExecutor | None = None
         self._idle: asyncio.Queue[IoExecutor] = asyncio.Queue()
-        self._starting = asyncio.Lock()
-        self._alone = asyncio.Lock()
+        self._start_stop_lock = asyncio.Lock()
+        self._exclusive_query_lock = asyncio.Lock()
         self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
         self.used_us = 0
         """When `start` was last called."""
@@ -50,7 +50,7 @@ class DuckWorkers:
     async def _open(self) -> None:
         env = self._node.env
         limits = self._node.limits
-        async with self._starting:
+        async with self._start_stop_lock:
             if self._writer is None:
                 self._writer = env.open_worker("txndb-copies")
                 for _ in range(2):
@@ -68,7 +68,7 @@ class DuckWorkers:
 
     async def stop(self) -> None:
         """Interrupt all calls, and delete the database. The next `start` makes an empty one."""
-        async with self._starting:
+        async with self._start_stop_lock:
             database = self._database
             self._database = None
             for connection, call in self._running.items():
@@ -96,14 +96,14 @@ class DuckWorkers:
         try:
             return await self._query(await self._take_worker(patience_s), statement, inputs, bytes_max)
         except ColumnarMemoryError:
-            async with self._alone:
-                other = await self._take_worker(patience_s)
+            async with self._exclusive_query_lock:
+                reserved_worker = await self._take_worker(patience_s)
                 try:
                     return await self._query(
                         await self._take_worker(patience_s), statement, inputs, bytes_max
                     )
                 finally:
-                    self._idle.put_nowait(other)
+                    self._idle.put_nowait(reserved_worker)
 
     async def _take_worker(self, patience_s: float | None) -> IoExecutor:
         try:
@@ -115,7 +115,7 @@ class DuckWorkers:
     async def _query(
         self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, Any], bytes_max: int
     ) -> Any:
-        """The query counts as a statement that uses all of its memory, so that others spill sooner."""
+        """Run a query. It is charged a statement's whole memory budget, so that other statements spill sooner."""
         budget = self._budget
         budget.bytes += budget.statement_bytes
 
@@ -142,14 +142,14 @@ class DuckWorkers:
         worker: IoExecutor,
         connection: DuckConnection,
         work: Callable[[], T],
-        then: Callable[[], None] | None,
+        on_finished: Callable[[], None] | None,
     ) -> T:
         def on_done(done: asyncio.Future[T]) -> None:
             del self._running[connection]
             if not done.cancelled():
                 done.exception()  # the caller may have gone
-            if then is not None:
-                then()
+            if on_finished is not None:
+                on_finished()
 
         call = self._running[connection] = asyncio.ensure_future(worker.run(work))
         call.add_done_callback(on_done)
