@@ -102,9 +102,7 @@ def test_the_first_release_cannot_read_a_store_beyond_its_version() -> None:
 
 def test_an_older_program_is_not_admitted() -> None:
     world = releases(2, 2, 1, joined=2)
-    assert "this cluster is at version 2; the node that asks speaks version 1" in refusal(
-        world, world.hosts[2]
-    )
+    assert "this cluster is at version 2; the joining node speaks version 1" in refusal(world, world.hosts[2])
 
 
 def test_a_raise_that_passed_by_a_new_member_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -112,7 +112,7 @@ def _harm(
         """So that no other call is under way."""
 
     monkeypatch.setattr(ClockWatch, "check", compare_nothing)
-    monkeypatch.setattr(StatisticsPeers, "_maybe_tell", lambda peers: None)
+    monkeypatch.setattr(StatisticsPeers, "_maybe_notify", lambda peers: None)
     wire, seen = world.network.wire, list[str]()
 
     def chosen(message: bytes, what: str) -> bytes:

@@ -51,37 +51,40 @@ class ActivityCollector:
     async def survey(self) -> ClusterActivity:
         """Return the sessions and locks of all nodes."""
         parts = await self._ask_all(ClusterActivity)
-        whole = self._local_activity()
+        activity = self._local_activity()
         for part in parts:
-            whole.sessions += part.sessions
-            whole.locks += part.locks
-        return whole
+            activity.sessions += part.sessions
+            activity.locks += part.locks
+        return activity
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session of another node, and return whether it exists."""
-        return any(await self._ask_all(bool, process_id, terminate))
+        return any(await self._ask_all(bool, process_id, terminate=terminate))
 
     async def _ask_all(
-        self, answer: type[T], process_id: int | None = None, terminate: bool = False
+        self, answer: type[T], process_id: int | None = None, *, terminate: bool = False
     ) -> list[T]:
         node = self._node
 
         async def ask(peer: Member) -> T | None:
             question = _encode(ActivityRequest(node.identity.cluster_id, peer.node, process_id, terminate))
             try:
-                said = await node.env.transport.call(peer.address, METHOD, question, CALL_TIMEOUT_US)
-                return msgspec.msgpack.decode(said, type=answer)
+                response = await node.env.transport.call(peer.address, METHOD, question, CALL_TIMEOUT_US)
+                return msgspec.msgpack.decode(response, type=answer)
             except (TxndbError, msgspec.DecodeError):
                 return None
 
         peers = [member for member in node.all_members() if member.node in node.live_peers]
-        return [one for one in await gather([ask(peer) for peer in peers]) if one is not None]
+        return [reply for reply in await gather([ask(peer) for peer in peers]) if reply is not None]
 
     def on_call(self, payload: bytes) -> bytes:
         """Answer another node's request."""
         question = msgspec.msgpack.decode(payload, type=ActivityRequest)
         if (question.cluster_id, question.to) != (self._node.identity.cluster_id, self._node.node):
-            raise UnavailableError("another node is here now")
+            raise UnavailableError(
+                f"expected node {question.to} of cluster {question.cluster_id.hex()} at this address, "
+                f"found node {self._node.node} of cluster {self._node.identity.cluster_id.hex()}"
+            )
         if question.process_id is None:
             return _encode(self._local_activity())
         return _encode(self._sessions.signal_here(question.process_id, terminate=question.terminate))
@@ -92,21 +95,21 @@ class ActivityCollector:
         return ClusterActivity(self._sessions.states(), locks)
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Look for deadlocks if a session's request is stuck. Called about once a second."""
         if self._sessions.has_stuck_request():
             self._node.spawn(self._sessions.end_deadlocks(), "deadlocks")
 
 
 def _table_id(key: bytes) -> int:
-    place = decode_table_prefix(key)
-    return place[0] if place is not None else 0
+    prefix = decode_table_prefix(key)
+    return prefix[0] if prefix is not None else 0
 
 
 def _locks_of(table: LockTable) -> Iterator[RowLocks]:
     for entry in table.entries.values():
         held = [
             *islice(entry.points.items(), LOCKS_SEEN),
-            *((s, m) for s, _, m in islice(entry.spans, LOCKS_SEEN)),
+            *((start, mode) for start, _, mode in islice(entry.spans, LOCKS_SEEN)),
         ]
         for table_id, mode in dict.fromkeys((_table_id(key), mode) for key, mode in held):
             if table_id:

@@ -41,7 +41,7 @@ class CollationMonitor:
         self._node = node
         self._services = services
         self._check = CollationCheck(services, node.env.event)
-        self._newest = Catalog(0, ())
+        self._newest_catalog = Catalog(0, ())
         self._peers: list[NodeId] = []
         self._reports: dict[NodeId, CollationReport] = {}
         self._last_round_us: int | None = None
@@ -50,18 +50,18 @@ class CollationMonitor:
 
     def on_catalog(self, catalog: Catalog) -> None:
         """Take note of a catalog that the node has loaded."""
-        if catalog.version > self._newest.version:
-            self._newest = catalog
+        if catalog.version > self._newest_catalog.version:
+            self._newest_catalog = catalog
 
     async def before_session(self) -> None:
         """Wait until a sample of each index without a fingerprint has been checked."""
-        self._check.observe(self._newest)
+        self._check.observe(self._newest_catalog)
         await self._check.check_samples()
 
     def on_time(self) -> None:
-        """Called about once a second."""
-        self._check.observe(self._newest)
-        if self._newest.version and not self._check.is_icu_used:
+        """Start a round of checks if one is due. Called about once a second."""
+        self._check.observe(self._newest_catalog)
+        if self._newest_catalog.version and not self._check.is_icu_used:
             self._reports = {}
         elif not self._is_running and self._is_round_due():
             self._is_running = True
@@ -70,7 +70,7 @@ class CollationMonitor:
     def _is_round_due(self) -> bool:
         if self._last_round_us is None or self._peers != self._peers_to_ask():
             return True
-        has_work = self.troubles() or self._check.pending() or not self._newest.version
+        has_work = self.troubles() or self._check.pending() or not self._newest_catalog.version
         pause_us = ROUND_US if has_work else IDLE_ROUND_US
         return self._node.env.time.monotonic_us() >= self._last_round_us + pause_us
 
@@ -81,7 +81,7 @@ class CollationMonitor:
 
     async def _run_round(self) -> None:
         try:
-            if not self._newest.version:
+            if not self._newest_catalog.version:
                 await self._read_catalog()
             if self._check.is_icu_used:
                 await self._ask_peers()
@@ -95,14 +95,16 @@ class CollationMonitor:
             self._is_running = False
 
     async def _read_catalog(self) -> None:
-        """An idle node holds no catalog lease, so it would not learn of a REINDEX or of another node's check."""
+        """Load the current catalog. An idle node holds no catalog lease, so it would otherwise not learn of a REINDEX
+        or of another node's check.
+        """
         lease = await self._services.leases.acquire_at(self._node.snapshot())
         self._check.observe(lease.catalog)
 
     async def _check_indexes(self) -> None:
         await self._read_catalog()
         await self._check.check_samples()
-        nodes_agree = not self._differing() and all(
+        nodes_agree = not self._differing_peers() and all(
             peer in self._reports for peer in self._node.other_members()
         )
         for table, index in self._check.pending():
@@ -111,14 +113,17 @@ class CollationMonitor:
 
     async def _ask_peers(self) -> None:
         self._peers = self._peers_to_ask()
-        calls = [self._node.member_calls.ask(peer, _SUBJECT, True, CollationReport) for peer in self._peers]
+        calls = [
+            self._node.member_calls.ask(peer, _SUBJECT, question=True, answer=CollationReport)
+            for peer in self._peers
+        ]
         reports = zip(self._peers, await gather(calls), strict=True)
         self._reports = {peer: report for peer, report in reports if report is not None}
 
     async def _on_question(self, _: bool) -> CollationReport:
         return CollationReport(icu.library_fingerprint(), self.outdated_count)
 
-    def _differing(self) -> dict[NodeId, CollationReport]:
+    def _differing_peers(self) -> dict[NodeId, CollationReport]:
         return {
             peer: report
             for peer, report in self._reports.items()
@@ -132,7 +137,7 @@ class CollationMonitor:
     def has_better_peer(self) -> bool:
         """Whether another node can use the indexes that are outdated here."""
         return self.outdated_count > 0 and any(
-            not report.outdated_count for report in self._differing().values()
+            not report.outdated_count for report in self._differing_peers().values()
         )
 
     def troubles(self) -> dict[str, str]:
@@ -146,7 +151,7 @@ class CollationMonitor:
                 f"indexes do not match the collations of this node, which has {icu.library_fingerprint()}: {names}; "
                 "give all nodes the same ICU library, and run REINDEX DATABASE"
             )
-        if differing := self._differing():
+        if differing := self._differing_peers():
             peers = ", ".join(f"node {peer} has {report.library}" for peer, report in differing.items())
             troubles["icu"] = (
                 f"collations differ between nodes: this node has {icu.library_fingerprint()}, {peers}"

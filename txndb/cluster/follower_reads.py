@@ -21,7 +21,7 @@ from txndb.txn.tracing import RANGES_READ
 from txndb.versions import Since
 
 PAST_US: Final = 2_000_000
-"""A more recent timestamp is unlikely to be closed on any replica."""
+"""A read counts as historical from this age on. A more recent timestamp is unlikely to be closed on any replica."""
 REMIND_US: Final = 3_000_000
 """How often the leaseholder is reminded to close timestamps during historical reads: the lease may have moved."""
 LAG_US: Final = 4_000_000
@@ -42,21 +42,21 @@ class FollowerReads:
     ) -> api.Response:
         """Send a read like `Sender.send`, but try the nearest replica first."""
         node = self._node
-        here = await node.sender.route(key, deadline_us)
+        descriptor = await node.sender.route(key, deadline_us)
         is_past = request.at < node.clock.earliest() - make_timestamp(PAST_US)
         if is_past:
-            self._request_closing(here)
+            self._request_closing(descriptor)
         answer = None
-        slot = node.store.slots.get(here.range_id)
+        slot = node.store.slots.get(descriptor.range_id)
         if slot is not None:
             answer = slot.replica.read_closed(request)
-        elif is_past and (near := self._nearest(here)):
+        elif is_past and (near := self._nearest(descriptor)):
             with suppress(UnavailableError):
-                answer, _ = await node.sender.client.call(near, here.range_id, request, deadline_us)
+                answer, _ = await node.sender.client.call(near, descriptor.range_id, request, deadline_us)
         if isinstance(answer, api.Values | api.Rows | api.Refused):
             self.served_count += 1
             if (ranges := RANGES_READ.get()) is not None:
-                ranges.add(here.range_id)
+                ranges.add(descriptor.range_id)
             return raise_refused(answer)
         return await node.sender.send(key, request, deadline_us)
 
@@ -72,34 +72,40 @@ class FollowerReads:
         deadline_us = node.sender.deadline_us()
         for start, end in spans:
             while start < end:
-                here = await node.sender.route(start, deadline_us)
-                self._request_closing(here)
-                slot = node.store.slots.get(here.range_id)
+                descriptor = await node.sender.route(start, deadline_us)
+                self._request_closing(descriptor)
+                slot = node.store.slots.get(descriptor.range_id)
                 state = slot.replica.state if slot is not None else None
-                settled = self.follower_timestamp() if state is None else readable_ts(state, start, end)
-                at = min(at, settled if state is None or settled >= state.gc_threshold else Timestamp(0))
-                start = here.end
+                readable_at = self.follower_timestamp() if state is None else readable_ts(state, start, end)
+                at = min(
+                    at, readable_at if state is None or readable_at >= state.gc_threshold else Timestamp(0)
+                )
+                start = descriptor.end
         return at
 
-    def _nearest(self, here: RangeDescriptor) -> NodeId | None:
+    def _nearest(self, descriptor: RangeDescriptor) -> NodeId | None:
         """Return the node of the nearest replica. Each gateway breaks ties differently."""
         node = self._node
-        mine = {f"{key}={value}" for key, value in node.options.locality.items()}
+        own_tiers = {f"{key}={value}" for key, value in node.options.locality.items()}
         holders = [
-            m for m in node.all_members() if here.replica_on(m.node) and m.node not in node.store.absent
+            member
+            for member in node.all_members()
+            if descriptor.replica_on(member.node) and member.node not in node.store.absent
         ]
-        turn = (node.node + here.range_id) % max(len(holders), 1)
-        in_turn = holders[turn:] + holders[:turn]
-        nearest = max(in_turn, key=lambda one: len(mine.intersection(one.locality.split(","))), default=None)
+        offset = (node.node + descriptor.range_id) % max(len(holders), 1)
+        rotated = holders[offset:] + holders[:offset]
+        nearest = max(
+            rotated, key=lambda holder: len(own_tiers.intersection(holder.locality.split(","))), default=None
+        )
         return None if nearest is None else nearest.node
 
-    def _request_closing(self, here: RangeDescriptor) -> None:
+    def _request_closing(self, descriptor: RangeDescriptor) -> None:
         node = self._node
         now_us = self._node.env.time.monotonic_us()
-        due = now_us - self._reminded_us.get(here.range_id, -REMIND_US) >= REMIND_US
-        if due and len(here.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
-            self._reminded_us[here.range_id] = now_us
-            node.spawn(self._ask_to_close(here.start), "closing")
+        due = now_us - self._reminded_us.get(descriptor.range_id, -REMIND_US) >= REMIND_US
+        if due and len(descriptor.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
+            self._reminded_us[descriptor.range_id] = now_us
+            node.spawn(self._ask_to_close(descriptor.start), "closing")
 
     async def _ask_to_close(self, key: bytes) -> None:
         with suppress(UnavailableError):

@@ -20,10 +20,10 @@ from txndb.raft import quorum
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sqlstate import SqlState
 
-LOOK_S: Final = 1.0
+CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
 _NAMED_MAX: Final = 8
-_OVER: Final = {
+_RESOLVED_MESSAGES: Final = {
     "members": "all members answer",
     "quorum": "all ranges have a quorum",
     "replicas": "all ranges have their replicas",
@@ -37,8 +37,8 @@ _WARNINGS: Final = {
 }
 
 
-def _named(ranges: Sequence[RangeDescriptor]) -> str:
-    names = ", ".join(str(one.range_id) for one in ranges[:_NAMED_MAX])
+def _format_range_ids(ranges: Sequence[RangeDescriptor]) -> str:
+    names = ", ".join(str(descriptor.range_id) for descriptor in ranges[:_NAMED_MAX])
     return names + (f" and {len(ranges) - _NAMED_MAX} more" if len(ranges) > _NAMED_MAX else "")
 
 
@@ -54,9 +54,9 @@ class Health:
         self._connected_us: dict[NodeId, int] = {}
         self.started = False
         self.troubles: dict[str, str] = {}
-        self._elections = self._lost = 0
-        self._judged_state: object = None
-        self._judged: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
+        self._logged_elections_won = self._logged_leases_lost = 0
+        self._unhealthy_ranges_inputs: object = None
+        self._unhealthy_ranges: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
 
     def present(self) -> set[NodeId]:
         """Return the members that are not away."""
@@ -77,27 +77,30 @@ class Health:
         """Return the ranges without a quorum, and all under-replicated ranges."""
         node = self._node
         state = (self.present(), node.policy, node.all_members(), node.sender.cache.change_count)
-        if state != self._judged_state:
-            self._judged_state, self._judged = state, self._judge_ranges(state[0])
-        return self._judged
+        if state != self._unhealthy_ranges_inputs:
+            self._unhealthy_ranges = self._find_unhealthy_ranges(state[0])
+            self._unhealthy_ranges_inputs = state
+        return self._unhealthy_ranges
 
-    def _judge_ranges(self, present: set[NodeId]) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
+    def _find_unhealthy_ranges(
+        self, present: set[NodeId]
+    ) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
         policy = self._node.policy
         machines = count_machines(self._node.all_members())
-        stopped = []
-        short = []
-        judged: dict[object, tuple[bool, int]] = {}
-        for one in self._node.sender.cache.descriptors():
-            voters = (one.replicas, one.outgoing)
-            if voters not in judged:
-                has_quorum = quorum.holds(one.config, lambda voter: node_of(voter) in present)
-                judged[voters] = has_quorum, len(present.intersection(one.nodes()))
-            has_quorum, count = judged[voters]
+        without_quorum = []
+        under_replicated = []
+        by_voters: dict[object, tuple[bool, int]] = {}
+        for descriptor in self._node.sender.cache.descriptors():
+            voters = (descriptor.replicas, descriptor.outgoing)
+            if voters not in by_voters:
+                has_quorum = quorum.holds(descriptor.config, lambda voter: node_of(voter) in present)
+                by_voters[voters] = has_quorum, len(present.intersection(descriptor.nodes()))
+            has_quorum, count = by_voters[voters]
             if not has_quorum:
-                stopped.append(one)
-            if count < machines and count < policy.zone_at(one.start).num_replicas:
-                short.append(one)
-        return stopped, short
+                without_quorum.append(descriptor)
+            if count < machines and count < policy.zone_at(descriptor.start).num_replicas:
+                under_replicated.append(descriptor)
+        return without_quorum, under_replicated
 
     def why_not_serving(self) -> str:
         """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
@@ -116,7 +119,7 @@ class Health:
         return [_WARNINGS[name] for name in self._collations.troubles()]
 
     def _has_lost_catalog(self) -> bool:
-        return any(one.start < TABLES for one in self.ranges()[0])
+        return any(descriptor.start < TABLES for descriptor in self.ranges()[0])
 
     def quorum_error(self) -> TxndbError | None:
         """Return the error for a login if the catalog's range has no quorum. It names no addresses, because the client
@@ -124,7 +127,9 @@ class Health:
         if not self._has_lost_catalog():
             return None
         present = self.present()
-        away = ", ".join(f"node {one.node}" for one in self._node.all_members() if one.node not in present)
+        away = ", ".join(
+            f"node {member.node}" for member in self._node.all_members() if member.node not in present
+        )
         return sql_error(
             SqlState.CANNOT_CONNECT_NOW,
             f"the cluster has no quorum: node {self._node.node} gets no answer from {away}",
@@ -135,51 +140,53 @@ class Health:
     async def watch(self) -> None:
         """Log changes of the cluster's health for as long as the node runs."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_EVERY_S)
             before = self.troubles
             self.troubles = self._troubles()
-            for name, over in _OVER.items():
+            for name, resolved_message in _RESOLVED_MESSAGES.items():
                 if self.troubles.get(name) != before.get(name):
-                    self._node.env.event(self.troubles.get(name, over))
+                    self._node.env.event(self.troubles.get(name, resolved_message))
             if "replicas" in self.troubles and not self._node.store.slots:
                 self._node.sender.client.ask_descriptors()  # the cache of a node without replicas may be stale
             self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
         present = self.present()
-        (stopped, short) = self.ranges()
+        (without_quorum, under_replicated) = self.ranges()
         away = ", ".join(
-            f"node {m.node} ({m.address})" for m in self._node.all_members() if m.node not in present
+            f"node {member.node} ({member.address})"
+            for member in self._node.all_members()
+            if member.node not in present
         )
-        found = self._collations.troubles()
+        troubles = self._collations.troubles()
         if away:
-            found["members"] = f"{'no answer from' if self.started else 'starting: waiting for'} {away}"
-        if stopped:
-            found["quorum"] = f"ranges without a quorum: {_named(stopped)}"
-        if short:
-            found["replicas"] = f"ranges short of replicas: {_named(short)}"
+            troubles["members"] = f"{'no answer from' if self.started else 'starting: waiting for'} {away}"
+        if without_quorum:
+            troubles["quorum"] = f"ranges without a quorum: {_format_range_ids(without_quorum)}"
+        if under_replicated:
+            troubles["replicas"] = f"ranges short of replicas: {_format_range_ids(under_replicated)}"
         if not self._node.clock.within_bound():
-            found["clock"] = (
+            troubles["clock"] = (
                 "the clock is not known to be within the cluster's bound: this node does not serve"
             )
-        return found
+        return troubles
 
     def _log_lease_changes(self) -> None:
         store = self._node.store
-        if store.leases_lost > self._lost:
-            self._node.env.event(f"leases lost: {store.leases_lost - self._lost}")
-        if store.elections_won > self._elections:
-            self._node.env.event(f"elections won: {store.elections_won - self._elections}")
-        self._elections = store.elections_won
-        self._lost = store.leases_lost
+        if store.leases_lost > self._logged_leases_lost:
+            self._node.env.event(f"leases lost: {store.leases_lost - self._logged_leases_lost}")
+        if store.elections_won > self._logged_elections_won:
+            self._node.env.event(f"elections won: {store.elections_won - self._logged_elections_won}")
+        self._logged_elections_won = store.elections_won
+        self._logged_leases_lost = store.leases_lost
 
     def metrics(self) -> dict[str, float]:
         node = self._node
-        (stopped, short) = self.ranges()
+        (without_quorum, under_replicated) = self.ranges()
         return {
-            "txndb_members_away": len({one.node for one in node.all_members()} - self.present()),
-            "txndb_ranges_without_quorum": len(stopped),
-            "txndb_ranges_short_of_replicas": len(short),
+            "txndb_members_away": len({member.node for member in node.all_members()} - self.present()),
+            "txndb_ranges_without_quorum": len(without_quorum),
+            "txndb_ranges_short_of_replicas": len(under_replicated),
             "txndb_indexes_outdated": self._collations.outdated_count,
             "txndb_disk_free_bytes": node.store.free_bytes,
             "txndb_clock_trusted": node.clock.within_bound(),

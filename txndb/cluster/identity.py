@@ -41,12 +41,16 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def left_host(self) -> bool:
-        """Whether this node must assume that it has a clock of its own. Only then does `auto` need an E."""
+        """Whether the node must assume that it has its own clock. Only then does `--clock auto` need a bound on the
+        clock's error.
+        """
         return self.error_bound_us > 0 if self.off_host is None else self.off_host
 
     @property
     def settled_bound_us(self) -> int:
-        """An E that every member is known to use on both sides without a shared clock, or 0 if none is known."""
+        """A clock error bound that every member is known to use for both `earliest` and `latest` without a shared
+        clock, or 0 if none is known.
+        """
         if self.settled_us is None:
             return self.latest_bound_us if self.left_host else 0
         return self.settled_us
@@ -86,9 +90,9 @@ def load_identity(engine: Engine, binary_version: int = BINARY_VERSION) -> Ident
         raise CorruptionError(f"the store's identity is unreadable: {error}") from error
 
 
-def save_identity(engine: Engine, identity: Identity, birth: WriteBatch | None = None) -> None:
+def save_identity(engine: Engine, identity: Identity, initial_data: WriteBatch | None = None) -> None:
     """Write the identity, atomically with the store's initial data if that is given. The caller syncs."""
-    batch = birth if birth is not None else WriteBatch()
+    batch = initial_data if initial_data is not None else WriteBatch()
     value = _encode(identity)
     if identity.promised_version > 1:
         needs = f"cluster version {identity.promised_version}"

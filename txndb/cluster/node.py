@@ -48,6 +48,7 @@ from txndb.cluster.wire.messages import (
     AliveQuery,
     AliveReply,
     Descriptors,
+    Item,
     KvRequest,
     KvResponse,
     Member,
@@ -78,6 +79,7 @@ from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.scheduler import TENANT, Job
+from txndb.sql.session.session import Session
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
@@ -88,7 +90,7 @@ from txndb.txn.tracing import CALL
 from txndb.txn.upgrades import LostUpgrades
 from txndb.versions import Since
 
-_STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
+_FATAL_ERRORS = (InternalError, StoreError, CorruptionError)
 """Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""
 
 
@@ -131,7 +133,7 @@ class Node:
         self.health = Health(self, self.background_tasks.silent_since_us, self.sql.collations)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._counter = 0
+        self._attempt_counter = 0
         self._closed = False
         self._draining = False
         self.address = ""
@@ -150,7 +152,7 @@ class Node:
         """The cluster's policy, as far as this node knows it."""
         return self.placement.keeper.policy
 
-    # -- life ----------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------
 
     @classmethod
     async def open(cls, env: Environment, options: NodeOptions | None = None) -> Node:
@@ -171,7 +173,7 @@ class Node:
         return node
 
     async def _take_identity(
-        self, identity: Identity, *, fresh: bool, birth: WriteBatch | None = None
+        self, identity: Identity, *, fresh: bool, initial_data: WriteBatch | None = None
     ) -> None:
         """Assume the store's identity under a new incarnation, and sync it (invariant 1).
 
@@ -189,7 +191,7 @@ class Node:
             )
         )
         identity = msgspec.structs.replace(identity, incarnation=identity.incarnation + 1)
-        save_identity(self.engine, identity, birth)
+        save_identity(self.engine, identity, initial_data)
         await env.engine_io.run(self.engine.sync)
         self.node = identity.node
         self.cluster_id = identity.cluster_id
@@ -203,15 +205,15 @@ class Node:
         if identity.left_host:
             env.time.leave_host()  # in a new process, a time source starts out sharing the host's clock
         self._store = Store(
-            env,
-            self,
-            self.engine,
-            log,
-            self.clock,
-            self.node,
-            self.compile_program,
-            self.options.raft,
-            self.options.new_replica,
+            env=env,
+            owner=self,
+            engine=self.engine,
+            log=log,
+            clock=self.clock,
+            node=self.node,
+            compile_program=self.compile_program,
+            raft_options=self.options.raft,
+            new_replica=self.options.new_replica,
         )
         if not fresh:
             await self._reconcile()
@@ -223,15 +225,15 @@ class Node:
         await self.store.flush()
 
     async def start(self, join: list[str], advertise: str) -> None:
-        """Bootstrap (no identity, nothing to join), join, or come back; returns when the node serves.
+        """Bootstrap a cluster (with a new store and no `join`), join one, or rejoin. Returns when the node serves.
 
         It waits for the other members as long as it takes. Raises `StoreError` for a foreign cluster.
         """
         self.address = advertise
-        newborn = self._store is None
-        if newborn and not join:
+        is_new_store = self._store is None
+        if is_new_store and not join:
             await self._bootstrap()
-        elif newborn:
+        elif is_new_store:
             await self._acquire_identity(join)
         for member in load_members(self.engine):
             if self.policy.stage(member.node) is not DecommissionStage.DECOMMISSIONED:
@@ -239,24 +241,24 @@ class Node:
         self.env.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.background_tasks.start()
         self.spawn(self.health.watch(), "health")
-        newcomer = self.identity.joining
-        if newcomer:
+        is_joining = self.identity.joining
+        if is_joining:
             await joining.join(self, join)
             self._admitted = True
         me = Member(
-            self.node,
-            self.incarnation,
-            advertise,
-            "",
-            self.locality,
-            self.options.host_id,
-            self.version.binary_version,
+            node=self.node,
+            incarnation=self.incarnation,
+            address=advertise,
+            sql_address="",
+            locality=self.locality,
+            host_id=self.options.host_id,
+            binary_version=self.version.binary_version,
         )
         self.membership.merge([me])
         self.on_members(self.membership.snapshot())
         for descriptor in self.store.descriptors():
             self.cache.insert(descriptor)
-        if not newborn and not newcomer:
+        if not is_new_store and not is_joining:
             if join:
                 await joining.check_cluster(self, join)
             await host_clock.check_host(self, join)
@@ -264,7 +266,7 @@ class Node:
                 self.spawn(joining.announce(self, join), "announce")
         self.placement.on_news()
         await self.background_tasks.compare_clocks()
-        await self._until_serving()
+        await self._wait_until_serving()
         await self.sql.start()
         self.health.started = True
 
@@ -273,52 +275,57 @@ class Node:
 
     async def _bootstrap(self) -> None:
         """Create a cluster: node 1, and range 1 over the whole key space."""
-        # A time source that reports an error is not a shared clock. Its error grows, so E must be able to follow.
+        # A time source that reports an error is not a shared clock. Its error grows, so the clock error bound must be
+        # able to follow.
         own_clock = self.env.time.error_us() > 0
         bound_us = max(self.options.error_bound_us, self.env.time.error_us(off_host=own_clock))
         if bound_us > BOUND_MAX_US:
             raise StoreError("the node's clock cannot be bounded", hint="See --clock.")
-        ids = (self._random_bytes(16), self._random_bytes(16), NodeId(1))
         binary_version = self.version.binary_version  # no older member exists
         identity = Identity(
-            *ids,
-            0,
-            bound_us,
-            bound_us,
-            own_clock,
-            0,
-            self.options.host_id,
+            store_id=self._random_bytes(16),
+            cluster_id=self._random_bytes(16),
+            node=NodeId(1),
+            incarnation=0,
+            error_bound_us=bound_us,
+            latest_bound_us=bound_us,
+            off_host=own_clock,
+            settled_us=0,
+            host_id=self.options.host_id,
             promised_version=binary_version,
             version=binary_version,
         )
         replica = make_replica_id(NodeId(1), 1)
-        birth = WriteBatch()
+        initial_data = WriteBatch()
         bootstrap_batch(
-            birth, RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, 2), replica, Timestamp(0)
+            initial_data,
+            RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, 2),
+            replica,
+            Timestamp(0),
         )
-        await self._take_identity(identity, fresh=True, birth=birth)
+        await self._take_identity(identity, fresh=True, initial_data=initial_data)
         self.store.load()
 
     async def _acquire_identity(self, addresses: list[str]) -> None:
         """Get a node id from a member and store it. The node is not a member yet."""
         response = await joining.ask_to_join(self, addresses, id_only=True)
         identity = Identity(
-            self._random_bytes(16),
-            response.cluster_id,
-            response.node,
-            0,
-            response.error_bound_us,
-            response.latest_bound_us,
-            response.off_host,
-            response.settled_us,
-            self.options.host_id,
+            store_id=self._random_bytes(16),
+            cluster_id=response.cluster_id,
+            node=response.node,
+            incarnation=0,
+            error_bound_us=response.error_bound_us,
+            latest_bound_us=response.latest_bound_us,
+            off_host=response.off_host,
+            settled_us=response.settled_us,
+            host_id=self.options.host_id,
             joining=True,
             promised_version=response.promised_version,
             version=response.version,
         )
-        await self._take_identity(identity, fresh=True, birth=members_batch(response.members))
+        await self._take_identity(identity, fresh=True, initial_data=members_batch(response.members))
 
-    async def _until_serving(self) -> None:
+    async def _wait_until_serving(self) -> None:
         """Wait until range 1 answers, after which the node can find and serve everything, and until its clock can be
         trusted, which may be synchronized only some time after the machine's start."""
         key = b"\x08"
@@ -328,7 +335,7 @@ class Node:
                 raise decommissioned(self.node)
             with suppress(UnavailableError):
                 answer = await self.sender.send(key, api.Describe(key), self.sender.deadline_us())
-        while not self.clock.within_bound():  # noqa: ASYNC110 - the kernel tells nobody
+        while not self.clock.within_bound():  # noqa: ASYNC110 - the kernel offers no notification
             await asyncio.sleep(JOIN_PAUSE_S)
 
     async def drain(self) -> None:
@@ -367,9 +374,8 @@ class Node:
         while self._tasks:
             ending = list(self._tasks)
             await asyncio.gather(*ending, return_exceptions=True)
-            for (
-                task
-            ) in ending:  # not left to the callbacks, which have not run if all tasks had already ended
+            # Remove the tasks here: their callbacks have not run yet if all tasks had already ended.
+            for task in ending:
                 self._tasks.pop(task, None)
         await self.sql.columnar.copies.workers.stop()
         if self._store is not None:
@@ -397,12 +403,12 @@ class Node:
         error = task.exception()
         if error is None:
             return
-        if isinstance(error, TxndbError) and (error.of_peer or not isinstance(error, _STATE_IS_WRONG)):
+        if isinstance(error, TxndbError) and (error.of_peer or not isinstance(error, _FATAL_ERRORS)):
             self.env.event(f"{task.get_name()}: {error.message}")
         else:
             self.env.fatal(error)
 
-    # -- what gateways share (`Gateway`, `KV`) -------------------------------------------------------------
+    # -- for transactions (`Gateway`, `KV`) ----------------------------------------------------------------
 
     def range_id_of(self, key: bytes) -> int:
         route = self.cache.find(key)
@@ -423,8 +429,8 @@ class Node:
 
     def next_counter(self) -> int:
         """A number for an attempt id."""
-        self._counter += 1
-        return self._counter
+        self._attempt_counter += 1
+        return self._attempt_counter
 
     def register(self, txn: Attempt) -> None:
         self.transactions[txn.attempt] = txn
@@ -464,9 +470,9 @@ class Node:
         for peer in self.live_peers:
             self.send(peer, Descriptors([]))
 
-    # -- what the store needs (`StoreNode`) ----------------------------------------------------------------
+    # -- for the store (`StoreNode`) -----------------------------------------------------------------------
 
-    def send(self, to: NodeId, item: Any) -> None:
+    def send(self, to: NodeId, item: Item) -> None:
         self.calls.send(to, item)
 
     def send_queued(self) -> None:
@@ -489,9 +495,8 @@ class Node:
     def on_serving(self, replica: Replica) -> None:
         if replica.state is not None:
             self.cache.insert(replica.state.descriptor, replica.replica_id)
-            self.background_tasks.index.publish(
-                replica.state.descriptor
-            )  # the previous leader may not have done it
+            # The previous leader may not have published the descriptor.
+            self.background_tasks.index.publish(replica.state.descriptor)
 
     def on_descriptor(self, descriptor: RangeDescriptor) -> None:
         self.cache.insert(descriptor)
@@ -514,7 +519,7 @@ class Node:
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
         self.placement.sender.start(replica, to)
 
-    # -- what the clock bound needs (`BoundNode`) ----------------------------------------------------------
+    # -- for the clock bound (`BoundNode`) -----------------------------------------------------------------
 
     @property
     def identity(self) -> Identity:
@@ -533,7 +538,7 @@ class Node:
     def other_members(self) -> Mapping[NodeId, Member]:
         return self.membership.others()
 
-    # -- what membership needs (`MembershipNode`) ----------------------------------------------------------
+    # -- for membership (`MembershipNode`) -----------------------------------------------------------------
 
     def send_session(self, to: NodeId, payload: bytes) -> None:
         """Send a message of the SQL layer."""
@@ -553,7 +558,7 @@ class Node:
     def descriptors(self) -> list[RangeDescriptor]:
         return self.cache.descriptors()
 
-    # -- what arrives (`Receiver`) -------------------------------------------------------------------------
+    # -- incoming messages (`Receiver`) --------------------------------------------------------------------
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
         """Dispatch one frame from a peer."""
@@ -562,7 +567,7 @@ class Node:
         try:
             items = decode_frame(payload)
         except ProtocolError as error:
-            self.env.event(f"node {sender}: {error.message}")
+            self.env.event(f"dropped a frame from node {sender}: {error.message}")
             return
         for item in items:
             _ITEM_HANDLERS[type(item)](self, sender, item)
@@ -666,14 +671,15 @@ class Node:
         if self._closed:
             raise UnavailableError("the node is stopping")
         try:
-            return await self._answer(method, payload)
+            return await self._dispatch_call(method, payload)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise ProtocolError(f"not a message of {method!r}: {error}") from error
 
-    async def _answer(self, method: str, payload: bytes) -> bytes:
+    async def _dispatch_call(self, method: str, payload: bytes) -> bytes:
         if method == "join":
             answer = await self.membership.admit(self, self.clock_bound, payload)
-            # Otherwise, after a power loss, this member could raise E without the node that it admitted (T1).
+            # Without this sync, a power loss could make this member forget the node that it admitted, and raise the
+            # clock error bound without it (T1).
             await self.store.sync()
             return answer
         if method == "clock-bound":
@@ -705,7 +711,10 @@ class Node:
             return self.cluster_id
         if method == "debug.checksums":
             return msgspec.json.encode(
-                {str(k): [v[0], v[1].hex()] for k, v in self.replica_checksums().items()}
+                {
+                    str(range_id): [index, checksum.hex()]
+                    for range_id, (index, checksum) in self.replica_checksums().items()
+                }
             )
         if method == "debug.status":
             return msgspec.json.encode(self.status())
@@ -717,9 +726,9 @@ class Node:
             raise UnavailableError(f"node {sender} is decommissioned")
         return await self.placement.receiver.receive(header, chunks)
 
-    # -- sessions, and what people and tests ask -----------------------------------------------------------
+    # -- sessions, metrics and status ----------------------------------------------------------------------
 
-    async def new_session(self, user: str, database: str, options: dict[str, str] | None = None) -> Any:
+    async def new_session(self, user: str, database: str, options: dict[str, str] | None = None) -> Session:
         """Open a SQL session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         return await self.sql.new_session(user, database, options or {})
 
@@ -755,7 +764,7 @@ class Node:
             "cluster_id": self.cluster_id.hex(),
             "cluster_version": self.version.in_use,
             "address": self.address,
-            "members": [msgspec.to_builtins(m) for m in self.membership.snapshot()],
+            "members": [msgspec.to_builtins(member) for member in self.membership.snapshot()],
             "peers": sorted(self.live_peers),
             "ranges": ranges,
             "troubles": list(self.health.troubles.values()),
@@ -781,24 +790,31 @@ class Node:
 
     def pending(self) -> list[str]:
         """List the locks, transactions and waiters still held, and any reason not to serve. Empty on an idle node."""
-        found = [f"transaction {attempt.hex()}" for attempt in self.transactions]
+        leftovers = [f"transaction {attempt.hex()}" for attempt in self.transactions]
         if self.scheduler.waiting_count:
-            found.append("jobs that wait for admission (Q2)")
+            leftovers.append("jobs that wait for admission (Q2)")
         if not self.clock.within_bound():
-            found.append("a doubt of its clock (T1)")
+            leftovers.append("the clock is not known to be within its bound (T1)")
         if self.store.full_peers or not self.store.has_room:
-            found.append("the news of a full disk (P1)")
+            leftovers.append("the disk of this node or of a peer is reported full (P1)")
         for replica in self.store.leaders():
             if replica.leaseholder is not None:
-                found += [
-                    f"range {replica.range_id}: {e}" for e in replica.leaseholder.locks.entries.values()
+                leftovers += [
+                    f"range {replica.range_id}: {entry}"
+                    for entry in replica.leaseholder.locks.entries.values()
                 ]
             if replica.state is not None:
                 if replica.state.freeze is not None or replica.state.descriptor.is_changing:
-                    found.append(f"range {replica.range_id}: a change under way")
-                found += [f"range {replica.range_id}: prepared {a.hex()}" for a in replica.state.prepares]
-                found += [f"range {replica.range_id}: undecided {a.hex()}" for a in replica.state.decisions]
-        return found
+                    leftovers.append(f"range {replica.range_id}: a change under way")
+                leftovers += [
+                    f"range {replica.range_id}: prepared {attempt_id.hex()}"
+                    for attempt_id in replica.state.prepares
+                ]
+                leftovers += [
+                    f"range {replica.range_id}: undecided {attempt_id.hex()}"
+                    for attempt_id in replica.state.decisions
+                ]
+        return leftovers
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of any part does not hold."""

@@ -5,8 +5,8 @@ connection. A node that finds a gap asks for the missing messages.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
-2. A message is lost only to a node that could not be reached while `RETAINED_MAX` messages or `RETAINED_BYTES` followed
-   it, to one that reaches this node for the first time, and when this node ends before it has reached the other.
+2. A peer misses a message in only three cases: it stays unreachable while `RETAINED_MAX` further messages or
+   `RETAINED_BYTES` are sent, it had never connected to the sender before, or the sender stops before reaching it.
 """
 
 from __future__ import annotations
@@ -35,28 +35,29 @@ class Notifier:
         self._node = node
         self._notifications = notifications
         notifications.broadcast = self._send
-        self._number = 0
+        self._last_number = 0
         self._retained: deque[Notified] = deque()
         self._retained_bytes = 0
-        self._heard: dict[NodeId, tuple[int, int]] = {}
+        self._delivered: dict[NodeId, tuple[int, int]] = {}
         """For each sender: its incarnation, and the number up to which everything was delivered."""
-        self._asked: dict[NodeId, int] = {}
+        self._resend_requests: dict[NodeId, int] = {}
         """For each sender: the number from which it was asked to resend, until it does or some time has passed."""
 
-    def _send(self, database_id: int, sent: list[Notification]) -> None:
+    def _send(self, database_id: int, notifications: list[Notification]) -> None:
         if self._node.identity.version < Since.NOTIFY:
             return
-        for start in range(0, len(sent), MESSAGE_TEXTS):
-            self._number += 1
+        for start in range(0, len(notifications), MESSAGE_TEXTS):
+            self._last_number += 1
             texts = [
-                (one.process_id, one.channel, one.payload) for one in sent[start : start + MESSAGE_TEXTS]
+                (notification.process_id, notification.channel, notification.payload)
+                for notification in notifications[start : start + MESSAGE_TEXTS]
             ]
-            item = Notified(self._node.incarnation, self._number, database_id, texts)
-            self._keep(item)
+            item = Notified(self._node.incarnation, self._last_number, database_id, texts)
+            self._retain(item)
             for peer in self._node.live_peers:
                 self._node.send(peer, item)
 
-    def _keep(self, item: Notified) -> None:
+    def _retain(self, item: Notified) -> None:
         self._retained.append(item)
         self._retained_bytes += _size(item)
         while len(self._retained) > RETAINED_MAX or (
@@ -66,36 +67,37 @@ class Notifier:
 
     def on_time(self, probed: list[NodeId]) -> None:
         """Repeat the last number, about once a second: any message may be lost, even on a working connection."""
-        self._asked.clear()
-        if self._number:
+        self._resend_requests.clear()
+        if self._last_number:
             for peer in filter(self._node.live_peers.__contains__, probed):
-                self._node.send(peer, Notified(self._node.incarnation, self._number))
+                self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
     def on_peer_up(self, peer: NodeId) -> None:
         """Send the last number to a peer that has connected, since it may have missed messages."""
-        self._asked.pop(peer, None)
+        self._resend_requests.pop(peer, None)
         if self._node.identity.version >= Since.NOTIFY:
-            self._node.send(peer, Notified(self._node.incarnation, self._number))
+            self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
     def on_notified(self, sender: NodeId, item: Notified) -> None:
         """Deliver another node's notifications, or ask for missing ones first."""
-        incarnation, last = self._heard.get(sender, (0, 0))
+        incarnation, last = self._delivered.get(sender, (0, 0))
         if item.incarnation < incarnation:
             return
         if item.incarnation > incarnation:
-            # A restarted sender began after this node did. Any other sender may have sent messages before that.
+            # All messages of a sender that has restarted are wanted. A sender that is heard for the first time may
+            # have sent messages before this node started, and those are skipped.
             last = 0 if incarnation else item.number - bool(item.texts)
-            self._heard[sender] = item.incarnation, last
-            self._asked.pop(sender, None)
+            self._delivered[sender] = item.incarnation, last
+            self._resend_requests.pop(sender, None)
         if item.number <= last:
             return
         if not item.texts or (item.number > last + 1 and not item.oldest):
-            if self._asked.get(sender) != last + 1:
-                self._asked[sender] = last + 1
+            if self._resend_requests.get(sender) != last + 1:
+                self._resend_requests[sender] = last + 1
                 self._node.send(sender, NotifyAgain(item.incarnation, last + 1))
             return
-        self._heard[sender] = item.incarnation, item.number
-        self._asked.pop(sender, None)
+        self._delivered[sender] = item.incarnation, item.number
+        self._resend_requests.pop(sender, None)
         self._notifications.deliver(item.database_id, [Notification(*text) for text in item.texts])
 
     def on_again(self, sender: NodeId, item: NotifyAgain) -> None:

@@ -47,12 +47,14 @@ class RaftOptions(msgspec.Struct, frozen=True):
 
     @property
     def recent_log_bytes(self) -> int:
-        """A log with entries before this many of the store's newest bytes is truncated, however short it is."""
+        """The size of the recent part of the store's log. A range with older entries is truncated, however few it
+        has.
+        """
         return self.log_bytes_max // 8
 
 
 class NodeOptions(msgspec.Struct, frozen=True):
-    """A node's settings. `error_bound_us` is E of a new cluster."""
+    """A node's settings. `error_bound_us` is the clock error bound of a new cluster."""
 
     locality: dict[str, str] = {}
     host_id: str = ""

@@ -85,11 +85,11 @@ class Policy(msgspec.Struct, frozen=True):
 
     def zone_of(self, table_id: int) -> Zone:
         """Return a table's zone, including the options that it inherits."""
-        found = self.tables.get(table_id)
-        if found is None:
+        table_zone = self.tables.get(table_id)
+        if table_zone is None:
             return self.default
         return msgspec.structs.replace(
-            self.default, **{name: getattr(found.zone, name) for name in found.own}
+            self.default, **{name: getattr(table_zone.zone, name) for name in table_zone.own}
         )
 
     def zone_at(self, key: bytes) -> Zone:
@@ -98,8 +98,8 @@ class Policy(msgspec.Struct, frozen=True):
         if not self.tables:
             return self.default
         if key < TABLES:
-            most = max(self.zone_of(table_id).num_replicas for table_id in (0, *self.tables))
-            return msgspec.structs.replace(self.default, num_replicas=most)
+            replicas_max = max(self.zone_of(table_id).num_replicas for table_id in (0, *self.tables))
+            return msgspec.structs.replace(self.default, num_replicas=replicas_max)
         try:
             return self.zone_of(decode_element(key, len(TABLES))[0])
         except ValueError:

@@ -32,9 +32,10 @@ def on_probe(node: NodeRole, sender: NodeId, envelope: ProbeEnvelope) -> None:
         return
     txn = node.transactions.get(probe.target.attempt)
     if txn is not None and txn.is_dead and txn.attempt == probe.holder:
-        # The holder has lost already, and only its client has yet to roll back. The probe returns, so it is wounded.
-        back = replace(probe, target=probe.origin)
-        send_probe(node, probe.origin.gateway, ProbeEnvelope(RangeId(0), back))
+        # The holder is already aborted, but its client has not rolled back yet. Return the probe to its origin, which
+        # then wounds the holder.
+        returning_probe = replace(probe, target=probe.origin)
+        send_probe(node, probe.origin.gateway, ProbeEnvelope(RangeId(0), returning_probe))
         return
     route = node.sender.cache.find(txn.asked_key) if txn is not None and txn.asking else None
     if route is not None:

@@ -45,7 +45,7 @@ class UnavailableRange(NamedTuple):
 
     descriptor: RangeDescriptor
     newest_ts: Timestamp
-    """Later commits may be missing."""
+    """The newest timestamp that this replica has applied. Later commits may be missing."""
     unapplied_count: int
     prepared_count: int
     left_because: str
@@ -66,22 +66,24 @@ class QuorumRecovery:
             raise StoreError("recovery needs cluster version 3", hint="Restore a backup into a new cluster.")
         self._policy = stored_policy(engine) or Policy()
         others = {*(member.node for member in load_members(engine)), *self._policy.stages} - {identity.node}
-        if strangers := sorted(set(lost) - others):
+        if unknown_nodes := sorted(set(lost) - others):
             known = ", ".join(map(str, sorted(others))) or "none"
             raise StoreError(
-                f"node {strangers[0]} cannot be lost: this is node {identity.node}, the others are {known}"
+                f"node {unknown_nodes[0]} cannot be lost: this is node {identity.node}, the others are {known}"
             )
         self.node = identity.node
         self._engine = engine
         self._chosen = chosen
         self._lost = {
             *lost,
-            *(one for one, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
+            *(node for node, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
         }
-        self.survivors = [one for one in load_members(engine) if one.node not in (self.node, *self._lost)]
+        self.survivors = [
+            member for member in load_members(engine) if member.node not in (self.node, *self._lost)
+        ]
         """The other members, which are taken to be alive."""
         self._log = open_log(env, identity.store_id, create=False)
-        self._settle()
+        self._sync_and_reconcile()
 
     def close(self) -> None:
         """Close the log. The caller closes the engine."""
@@ -89,76 +91,82 @@ class QuorumRecovery:
 
     def findings(self) -> list[UnavailableRange]:
         """List the ranges without a quorum. This changes nothing."""
-        index = self._index()
-        found = []
+        index = self._read_meta_index()
+        unavailable = []
         for range_id, replica_id in self._log.replicas():
             state = RangeState.load(self._engine, RangeId(range_id))
             if state is not None and not self._has_quorum(self._config_of(state)):
                 unapplied = self._log.replica(range_id, replica_id).last_index() - state.applied_index
-                why = self._obstacle(state.descriptor, index)
-                found.append(
+                obstacle = self._obstacle(state.descriptor, index)
+                unavailable.append(
                     UnavailableRange(
-                        state.descriptor, state.max_applied_ts, unapplied, len(state.prepares), why
+                        state.descriptor, state.max_applied_ts, unapplied, len(state.prepares), obstacle
                     )
                 )
-        return found
+        return unavailable
 
     def ranges_without_state(self) -> list[RangeDescriptor]:
         """Ranges without a quorum that have no state here, as far as this store knows of them."""
-        lost = (one for one in self._index() if not self._has_quorum(one.config))
-        return [one for one in lost if RangeState.load(self._engine, one.range_id) is None]
+        lost = (
+            descriptor for descriptor in self._read_meta_index() if not self._has_quorum(descriptor.config)
+        )
+        return [
+            descriptor for descriptor in lost if RangeState.load(self._engine, descriptor.range_id) is None
+        ]
 
     @cached_property
     def table_names(self) -> dict[int, str]:
         """Printable names of the tables by id, as database.schema.table. It is empty without the catalog."""
         rows = self._scan(descriptor_key(0), descriptor_key((1 << 64) - 1))
-        found = {one.id: one for one in map(descriptors.decode_descriptor, rows)}
+        by_id = {descriptor.id: descriptor for descriptor in map(descriptors.decode_descriptor, rows)}
 
         def name_of(object_id: int) -> str:
-            name = getattr(found.get(object_id), "name", "public")  # That schema may have no descriptor.
+            name = getattr(by_id.get(object_id), "name", "public")  # That schema may have no descriptor.
             return name if name.isprintable() else repr(name)[1:-1]
 
         return {
-            one.id: f"{name_of(one.database_id)}.{name_of(one.schema_id)}.{name_of(one.id)}"
-            for one in found.values()
-            if isinstance(one, descriptors.TableDesc)
+            descriptor.id: f"{name_of(descriptor.database_id)}.{name_of(descriptor.schema_id)}.{name_of(descriptor.id)}"
+            for descriptor in by_id.values()
+            if isinstance(descriptor, descriptors.TableDesc)
         }
 
-    def tables_in(self, one: RangeDescriptor) -> list[str]:
+    def tables_in(self, descriptor: RangeDescriptor) -> list[str]:
         """Return the names of the tables that have keys in a range."""
         return [
             name
             for table_id, name in self.table_names.items()
-            if table_prefix(table_id) < one.end and one.start < table_prefix(table_id + 1)
+            if table_prefix(table_id) < descriptor.end and descriptor.start < table_prefix(table_id + 1)
         ]
 
     def recover(self) -> list[RangeId]:
         """Recover the ranges and return their ids. Applying a split from a log yields another range to recover."""
         batch = WriteBatch()
-        stages = {one: max(self._policy.stage(one), DecommissionStage.REFUSED) for one in sorted(self._lost)}
+        stages = {
+            node: max(self._policy.stage(node), DecommissionStage.REFUSED) for node in sorted(self._lost)
+        }
         batch.put(COPY_KEY, encode_policy(replace(self._policy, stages=self._policy.stages | stages)))
         self._engine.write(batch)
-        done: list[RangeId] = []
-        while due := [one.descriptor for one in self.findings() if not one.left_because]:
+        recovered: list[RangeId] = []
+        while due := [finding.descriptor for finding in self.findings() if not finding.left_because]:
             # From left to right: a merge in a log must find its right range as it was frozen.
-            for descriptor in sorted(due, key=lambda one: one.start):
+            for descriptor in sorted(due, key=lambda candidate: candidate.start):
                 if (state := RangeState.load(self._engine, descriptor.range_id)) is not None:
                     self._rewrite_config(state)
-                    done.append(descriptor.range_id)
-            self._settle()
-        return done
+                    recovered.append(descriptor.range_id)
+            self._sync_and_reconcile()
+        return recovered
 
     def _config_of(self, state: RangeState) -> Config:
         """Return the configuration in force: the latest in the log (G2)."""
         log = self._log.replica(state.range_id, state.replica_id)
-        rest = log.entries(state.applied_index + 1, log.last_index() + 1)
-        later = [Config.decode(entry.data) for entry in rest if entry.kind == KIND_CONFIG]
-        return later[-1] if later else state.descriptor.config
+        unapplied = log.entries(state.applied_index + 1, log.last_index() + 1)
+        configs = [Config.decode(entry.data) for entry in unapplied if entry.kind == KIND_CONFIG]
+        return configs[-1] if configs else state.descriptor.config
 
     def _has_quorum(self, config: Config) -> bool:
         return quorum.holds(config, lambda voter: node_of(voter) not in self._lost)
 
-    def _index(self) -> list[RangeDescriptor]:
+    def _read_meta_index(self) -> list[RangeDescriptor]:
         """The meta index, if it has a replica here."""
         return [decode_descriptor(row) for row in self._scan(META, META_END)]
 
@@ -168,13 +176,18 @@ class QuorumRecovery:
             yield from (row for _, row in page.rows)
             start = page.resume_key
 
-    def _obstacle(self, here: RangeDescriptor, index: list[RangeDescriptor]) -> str:
+    def _obstacle(self, descriptor: RangeDescriptor, index: list[RangeDescriptor]) -> str:
+        """Return why this node must not recover a range, or "" if it may."""
         for other in index:
-            if other.generation > here.generation and other.overlaps(here) and self._has_quorum(other.config):
+            if (
+                other.generation > descriptor.generation
+                and other.overlaps(descriptor)
+                and self._has_quorum(other.config)
+            ):
                 return f"this replica is out of date, and range {other.range_id} lives on with its keys"
         if self._chosen:
-            return "" if here.range_id in self._chosen else "it was not chosen"
-        first = min(set(map(node_of, here.config.electorate)) - self._lost, default=self.node)
+            return "" if descriptor.range_id in self._chosen else "it was not chosen"
+        first = min(set(map(node_of, descriptor.config.electorate)) - self._lost, default=self.node)
         return "" if first == self.node else f"node {first} has it too, and only one may recover it"
 
     def _rewrite_config(self, state: RangeState) -> None:
@@ -186,20 +199,20 @@ class QuorumRecovery:
             effects = state.apply(log.entries(state.applied_index + 1, log.last_index() + 1, APPLY_BYTES_MAX))
             if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
                 raise StoreError(f"range {state.range_id} was merged with one that this store does not hold")
-        alone = state.descriptor.with_config(Config((state.replica_id,)))
+        descriptor = state.descriptor.with_config(Config((state.replica_id,)))
         batch = WriteBatch()
         for key, count in NUMBERS_LEFT_OUT.items():
-            if alone.contains(key):
+            if descriptor.contains(key):
                 stored, _ = mvcc.get(self._engine, key)
-                taken = decode_counter(stored) if stored else 0
-                mvcc.put(batch, key, state.max_applied_ts, encode_counter(taken + count))
-        sequence = alone.next_sequence + SEQUENCES_LEFT_OUT
+                counter = decode_counter(stored) if stored else 0
+                mvcc.put(batch, key, state.max_applied_ts, encode_counter(counter + count))
+        sequence = descriptor.next_sequence + SEQUENCES_LEFT_OUT
         state.set_descriptor(
-            batch, replace(alone, generation=alone.generation + LEAP, next_sequence=sequence)
+            batch, replace(descriptor, generation=descriptor.generation + LEAP, next_sequence=sequence)
         )
         self._engine.write(batch)
 
-    def _settle(self) -> None:
+    def _sync_and_reconcile(self) -> None:
         self._engine.sync()
         reconcile_store(self._engine, self._log)
         self._engine.sync()

@@ -7,14 +7,14 @@ sets no attributes.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Protocol
 
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.identity import Identity
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
-from txndb.cluster.wire.messages import Member
+from txndb.cluster.wire.messages import Item, Member
 from txndb.ids import NodeId
 from txndb.scheduler import Scheduler
 from txndb.txn.api import KV
@@ -25,7 +25,7 @@ class Splitter(Protocol):
     """Splits ranges."""
 
     async def split(self, cut: bytes, *, mergeable: bool = False) -> None:
-        """Split the range that holds `cut` there; a no-op where a range begins there already."""
+        """Split a range at the key `cut`, unless a range already begins there."""
 
 
 class PeriodicWork(Protocol):
@@ -76,7 +76,7 @@ class NodeRole(HoldingNode, KV, Protocol):
     def other_members(self) -> Mapping[NodeId, Member]:
         """Every member but this one, in order of their ids."""
 
-    def send(self, to: NodeId, item: Any) -> None:
+    def send(self, to: NodeId, item: Item) -> None:
         """Queue one message to a peer; dropped when it is down."""
 
     def send_session(self, to: NodeId, payload: bytes) -> None:

@@ -127,7 +127,7 @@ class SqlNode:
 
     def shared_snapshots(self) -> list[int]:
         """Return the timestamps of the snapshots that this node's sessions have exported or imported."""
-        return [at for one in self.services.sessions.here for at in one.shared_snapshots().values()]
+        return [at for session in self.services.sessions.here for at in session.shared_snapshots().values()]
 
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
@@ -167,12 +167,14 @@ class SqlNode:
     async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
         sender = self._node.sender
-        found = []
+        sizes = []
         while start < end:
-            told = await sender.describe(start, sender.deadline_us())
-            found.append(RangeSize(told.descriptor.start, told.descriptor.end, told.bytes))
-            start = told.descriptor.end
-        return found
+            description = await sender.describe(start, sender.deadline_us())
+            sizes.append(
+                RangeSize(description.descriptor.start, description.descriptor.end, description.bytes)
+            )
+            start = description.descriptor.end
+        return sizes
 
     def on_message(self, sender: NodeId, item: SessionMessage) -> None:
         """Handle a message of the SQL layer from another node."""
@@ -189,7 +191,7 @@ class SqlNode:
             await migrate_definitions(self.services, self._node.env.event)
             await self._split_buckets()
         except (RetryError, UnavailableError) as error:
-            self._node.env.event(f"collecting dropped tables waits: {error.message}")
+            self._node.env.event(f"garbage collection of dropped tables is postponed: {error.message}")
         finally:
             self._collecting = False
 
@@ -199,7 +201,9 @@ class SqlNode:
             return
         with reading(self.services, None) as block:
             catalog = await block.catalog_for()
-        starts = {key for one in catalog.descriptors.values() for key in bucket_starts(catalog, one)}
+        starts = {
+            key for descriptor in catalog.descriptors.values() for key in bucket_starts(catalog, descriptor)
+        }
         self._bucket_starts &= starts
         for key in sorted(starts - self._bucket_starts):
             await self.split(key)
@@ -212,7 +216,7 @@ class SqlNode:
         if node.version_in_use < Since.PLACEMENT:
             return
         ranges = await self.ranges(start, prefix_end(start))
-        await self.control.unsplit([one.start for one in ranges if one.start >= start])
+        await self.control.unsplit([shape.start for shape in ranges if shape.start >= start])
         if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
             await self.control.configure_zone(table_id, {})
 

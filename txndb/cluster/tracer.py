@@ -1,4 +1,4 @@
-"""Switches the recorders of all nodes on for a traced statement, and collects what they have."""
+"""Switches the recorders of all nodes on for a traced statement, and collects their spans."""
 
 from __future__ import annotations
 
@@ -37,21 +37,26 @@ class Tracer:
 
         async def ask(address: str) -> list[Span]:
             try:
-                said = await node.env.transport.call(address, METHOD, question, CALL_TIMEOUT_US)
-                return msgspec.msgpack.decode(said, type=list[Span])
+                response = await node.env.transport.call(address, METHOD, question, CALL_TIMEOUT_US)
+                return msgspec.msgpack.decode(response, type=list[Span])
             except (TxndbError, msgspec.DecodeError):
                 return []
 
-        parts = await gather([ask(one.address) for one in node.all_members() if one.node in node.live_peers])
-        return [span for part in (self._here(statement, on), *parts) for span in part]
+        parts = await gather(
+            [ask(member.address) for member in node.all_members() if member.node in node.live_peers]
+        )
+        return [span for part in (self._record_locally(statement, on=on), *parts) for span in part]
 
     def on_call(self, payload: bytes) -> bytes:
         cluster_id, statement, on = msgspec.msgpack.decode(payload, type=TraceRequest)
         if cluster_id != self._node.identity.cluster_id:
-            raise UnavailableError("a node of another cluster is here now")
-        return msgspec.msgpack.encode(self._here(statement, on))
+            raise UnavailableError(
+                f"expected cluster {cluster_id.hex()} at this address, "
+                f"found cluster {self._node.identity.cluster_id.hex()}"
+            )
+        return msgspec.msgpack.encode(self._record_locally(statement, on=on))
 
-    def _here(self, statement: int, on: bool) -> list[Span]:
+    def _record_locally(self, statement: int, *, on: bool) -> list[Span]:
         store = self._node.store
         time = self._node.env.time
         if on:
@@ -64,9 +69,9 @@ class Tracer:
         return recorder.spans[:SPANS_MAX] if recorder else []
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Stop a recorder that is full, and discard expired traces. Called about once a second."""
         for statement, (recorder, began_us) in list(self._traced.items()):
             if len(recorder.spans) > SPANS_MAX and self._node.store.recorder is recorder:
                 self._node.store.recorder = None
             if self._node.env.time.monotonic_us() - began_us > TRACE_TTL_US:
-                self._here(statement, False)
+                self._record_locally(statement, on=False)

@@ -338,6 +338,6 @@ def test_a_cluster_with_a_doubted_clock_is_not_at_rest() -> None:
     world.wait(3.0)
     assert world.node(3).pending() == []
     world.hosts[2].clock.lose_bound(10_000_000)
-    assert world.node(3).pending() == ["a doubt of its clock (T1)"]
+    assert world.node(3).pending() == ["the clock is not known to be within its bound (T1)"]
     world.hosts[2].clock.lose_bound(0)
     assert world.node(3).pending() == []

@@ -356,7 +356,9 @@ def test_t1_who_took_a_members_address_does_not_answer_for_it() -> None:
     taken = members[NodeId(2)].address
     world.node(1).membership.add(msgspec.structs.replace(members[NodeId(3)], address=taken))
     before = _bounds_of(world, 1)
-    with pytest.raises(UnavailableError, match="without node 3: node 2 is here now"):
+    with pytest.raises(
+        UnavailableError, match="without node 3: expected node 3 at this address, found node 2"
+    ):
         world.finish(_admit(world, 1, 400_000))
     assert _bounds_of(world, 1) == before
 

@@ -1,6 +1,8 @@
 """E, the cluster-wide bound on clock error: every member stores it, and it is raised before a clock needs more.
 
-Rule T1. While all members share one host's clock, E may be zero. Before a node on another host (or one whose time
+This keeps every serving clock within the bound (rule T1).
+
+While all members share one host's clock, E may be zero. Before a node on another host (or one whose time
 source reports a larger error) is admitted, the admitting member asks every member for its error without the shared
 clock, and raises E above all of them. Members must stay safe with each other meanwhile, so a raise has three steps:
 
@@ -107,30 +109,30 @@ class ClockBound:
         self._raising = False
         self._error_us = BOUND_MAX_US
         """This member's own error at the last check."""
-        self._problem = ""
+        self._last_error = ""
         """Why the last attempt to raise E for this member's own clock failed."""
 
     def is_outgrown(self) -> bool:
         """Return whether this member's error is about to exceed E and a raise can help. Called once a second."""
-        known = self._node.identity
+        identity = self._node.identity
         before_us = self._error_us
         self._error_us = error_us = self._node.env.time.error_us()
         # A fixed error does not grow.
-        soon_us = error_us + GROWTH_US if error_us > before_us else error_us
+        expected_us = error_us + GROWTH_US if error_us > before_us else error_us
         idle = self._node.clock.placed and not self._raising
-        return idle and known.left_host and known.latest_bound_us < soon_us <= OUTGROWN_MAX_US
+        return idle and identity.left_host and identity.latest_bound_us < expected_us <= OUTGROWN_MAX_US
 
     async def raise_if_due(self) -> None:
         """Raise E before this member would have to stop serving."""
         self._raising = True
         try:
             await self._raise_above_errors(
-                self._node.env.time.error_us() + GROWTH_US, True, self._reached(None)
+                self._node.env.time.error_us() + GROWTH_US, off_host=True, members=self._members_to_ask(None)
             )
-            self._problem = ""
+            self._last_error = ""
         except (UnavailableError, StoreError) as error:  # retried while it is needed
-            if self._problem != error.message:
-                self._problem = error.message
+            if self._last_error != error.message:
+                self._last_error = error.message
                 self._node.env.event(f"this node's clock error outgrows the bound: {error.message}")
         finally:
             self._raising = False
@@ -146,21 +148,21 @@ class ClockBound:
         elsewhere = newcomer.host_id != self._node.options.host_id
         if not elsewhere and not self._node.identity.left_host:
             elsewhere = await self._has_another_clock(newcomer)
-        known = self._node.identity
-        off_host = known.left_host or elsewhere
+        identity = self._node.identity
+        off_host = identity.left_host or elsewhere
         error_us = max(newcomer.error_us, newcomer.off_host_error_us if off_host else 0)
-        if off_host and 0 < known.settled_bound_us >= error_us:
+        if off_host and 0 < identity.settled_bound_us >= error_us:
             return
-        if not off_host and error_us <= known.latest_bound_us:
+        if not off_host and error_us <= identity.latest_bound_us:
             return  # it reads this member's clock
-        await self._raise_above_errors(error_us, off_host, self._reached(newcomer))
+        await self._raise_above_errors(error_us, off_host=off_host, members=self._members_to_ask(newcomer))
 
     async def _has_another_clock(self, newcomer: JoinRequest) -> bool:
         """Return whether a joining node only appears to be on this host, as a clone of this machine does: neither E nor
         its own reported error covers the difference between the clocks."""
         span_us = 2 * max(self._node.identity.error_bound_us, newcomer.error_us)
-        found = await compare(self._node.env, newcomer.address, span_us)
-        return found is not None and not found[1]
+        comparison = await compare(self._node.env, newcomer.address, span_us)
+        return comparison is not None and not comparison[1]
 
     async def spread(self, settled_us: int) -> None:
         """Raise E to what members on several hosts need, as `admit` does. `settled_us` is a settled E that another
@@ -169,20 +171,20 @@ class ClockBound:
         if 0 < settled_us >= error_us:
             await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
             return
-        await self._raise_above_errors(error_us, True, self._reached(None))
+        await self._raise_above_errors(error_us, off_host=True, members=self._members_to_ask(None))
 
-    async def _raise_above_errors(self, error_us: int, off_host: bool, members: list[Member]) -> None:
+    async def _raise_above_errors(self, error_us: int, *, off_host: bool, members: list[Member]) -> None:
         """Raise E above the errors of these members and of this one."""
-        _must_be_bounded(error_us)
+        _check_bounded(error_us)
         for member in members:
-            error_us = max(error_us, await self._step(member, BoundCall(ASK, 0, off_host)))
-        _must_be_bounded(error_us)
+            error_us = max(error_us, await self._send_step(member, BoundCall(ASK, 0, off_host)))
+        _check_bounded(error_us)
         bound_us = self._node.identity.error_bound_us
         if not 0 < bound_us >= error_us:
             bound_us = max(MARGIN * error_us, BOUND_MIN_US) if off_host else error_us
         await self._raise(bound_us, off_host, members)
 
-    def _reached(self, newcomer: JoinRequest | None) -> list[Member]:
+    def _members_to_ask(self, newcomer: JoinRequest | None) -> list[Member]:
         """Return every member, with a rejoining node at its new address. This member comes last, so that it widens
         nothing that another one refused."""
         members = {member.node: member for member in self._node.all_members()}
@@ -196,17 +198,17 @@ class ClockBound:
         nodes = [member.node for member in members]
         for step in (WIDEN_EARLIEST, WIDEN_LATEST):
             for member in members:
-                await self._step(member, BoundCall(step, bound_us, off_host, nodes))
+                await self._send_step(member, BoundCall(step, bound_us, off_host, nodes))
         if not off_host:
             return  # members that share a clock are safe with each other at any E
         for member in members:
             with contextlib.suppress(TxndbError):
                 # The raise is complete. A member that misses this message repeats it when it needs to.
-                await self._step(member, BoundCall(SETTLED, bound_us, off_host))
+                await self._send_step(member, BoundCall(SETTLED, bound_us, off_host))
 
-    async def _step(self, member: Member, call: BoundCall) -> int:
+    async def _send_step(self, member: Member, call: BoundCall) -> int:
         if member.node == self._node.node:
-            return await self._take(call)
+            return await self._apply_step(call)
         request = _encode(msgspec.structs.replace(call, to=member.node))
         try:
             answer = await self._node.env.transport.call(
@@ -220,18 +222,18 @@ class ClockBound:
         return int.from_bytes(answer, "big")
 
     async def on_call(self, payload: bytes) -> bytes:
-        """Take a step for the raising member. Raises `UnavailableError` if it was meant for another node."""
+        """Apply one step of another member's raise. Raises `UnavailableError` if it was meant for another node."""
         call = _decode(payload)
         if call.to not in (0, self._node.node):
-            raise UnavailableError(f"node {self._node.node} is here now")
-        return (await self._take(call)).to_bytes(8, "big")
+            raise UnavailableError(f"expected node {call.to} at this address, found node {self._node.node}")
+        return (await self._apply_step(call)).to_bytes(8, "big")
 
-    async def _take(self, call: BoundCall) -> int:
+    async def _apply_step(self, call: BoundCall) -> int:
         node = self._node
         bound_us = call.bound_us
         error_us = node.env.time.error_us(call.off_host)
         if node.identity.left_host and error_us > max(node.identity.latest_bound_us, OUTGROWN_MAX_US):
-            error_us = 0  # invariant 3
+            error_us = 0  # this member has stopped serving, so it accepts any E (invariant 3)
         if call.step == ASK:
             return error_us
         if error_us > bound_us:
@@ -246,10 +248,10 @@ class ClockBound:
             if node.identity.latest_bound_us < bound_us:
                 raise ProtocolError("the clock error bound was settled out of order")
             await self._widen(0, 0, settled_us=bound_us)
-        self._must_reach_all(call)
+        self._check_covers_all_members(call)
         return error_us
 
-    def _must_reach_all(self, call: BoundCall) -> None:
+    def _check_covers_all_members(self, call: BoundCall) -> None:
         """Raise `UnavailableError` if the raise omits a member that was admitted meanwhile. This is checked after the
         step, because a node admitted here from then on receives the raised value."""
         if self._node.identity.joining:
@@ -277,13 +279,13 @@ class ClockBound:
 
         async def remember() -> None:
             # Read and replace in one step: a call of another raise may arrive in the same turn of the loop.
-            known = node.identity
+            identity = node.identity
             wider = msgspec.structs.replace(
-                known,
-                error_bound_us=max(known.error_bound_us, earliest_us),
-                latest_bound_us=max(known.latest_bound_us, latest_us),
-                off_host=known.left_host or off_host,
-                settled_us=max(known.settled_bound_us, settled_us),
+                identity,
+                error_bound_us=max(identity.error_bound_us, earliest_us),
+                latest_bound_us=max(identity.latest_bound_us, latest_us),
+                off_host=identity.left_host or off_host,
+                settled_us=max(identity.settled_bound_us, settled_us),
             )
             # Waiting longer is safe at once. Using later timestamps is safe only once that is durable.
             clock.error_bound_us = wider.error_bound_us
@@ -296,7 +298,7 @@ class ClockBound:
         await asyncio.shield(node.spawn(remember(), "clock bound"))
 
 
-def _must_be_bounded(error_us: int) -> None:
+def _check_bounded(error_us: int) -> None:
     if error_us > BOUND_MAX_US:
         raise StoreError(
             "the clocks of the members cannot be bounded: some kernel does not say that its clock is synchronised",

@@ -4,13 +4,13 @@ A clock's own source can be mistaken about its error, and members that seem to b
 clones of a running machine have one boot id. Before it serves, a node asks each other member for its time. Then it asks
 a few every second, and all again as soon as one of them disagrees (rule F3). The answer was read between the question
 and its arrival, so the difference of the two clocks lies between (theirs - mine at arrival) and (theirs - mine at
-asking). Two clocks that are both within E differ by at most 2E at any time, however slow the network; so if that
-interval lies outside of ±2E, one of the two is not within E.
+asking). Two clocks that are both within the clock error bound E differ by at most 2E at any time, however slow the
+network; so if that interval lies outside of ±2E, one of the two is not within E.
 
 A node that disagrees with more members than it agrees with, itself counted, stops serving until that changes. So the
-minority fences itself, and a node that reaches too few members to decide continues. Where E stands for one clock a tie
-is enough, for both may serve and one of them is wrong; and members on another host, which may not serve then
-(`host_clock`), have no vote.
+minority fences itself, and a node that reaches too few members to decide continues. While E assumes one shared clock,
+an even vote also fences the node, because both sides might serve and one of them is wrong. In that case, members on
+another host that do not serve (`host_clock`) have no vote.
 
 Invariants:
 1. While all members are within E no node is fenced, whatever the delays.
@@ -80,10 +80,10 @@ async def _ask(env: Environment, address: str, span_us: int) -> tuple[ClockReadi
     time = env.time
     asked_us = time.wall_us()
     try:
-        theirs = _decode(await env.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
+        reading = _decode(await env.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
     except (TxndbError, msgspec.MsgspecError):
         return None
-    return theirs, theirs.wall_us - time.wall_us() <= span_us and theirs.wall_us - asked_us >= -span_us
+    return reading, reading.wall_us - time.wall_us() <= span_us and reading.wall_us - asked_us >= -span_us
 
 
 class ClockWatch:
@@ -109,50 +109,61 @@ class ClockWatch:
         share, or None if E covers several clocks. With `sample`, only these and the members that are not known to serve
         are asked, unless one disagrees. Each round of questions takes at most twice `CALL_TIMEOUT_US`."""
         if sample is not None and not self._clock.contradicted:
-            few = [others[one] for one in (others.keys() - self.serving) | (others.keys() & sample)]
-            if len(few) < len(others) and all(agrees for _, agrees in await self._ask(few, others)):
+            sampled = [others[node] for node in (others.keys() - self.serving) | (others.keys() & sample)]
+            if len(sampled) < len(others) and all(agrees for _, agrees in await self._ask(sampled, others)):
                 return
-        self._judge(await self._ask(list(others.values()), others), others, host_id)
+        self._update_fence(await self._ask(list(others.values()), others), others, host_id)
 
     async def _ask(
-        self, asked: list[Member], others: Mapping[NodeId, Member]
+        self, members: list[Member], others: Mapping[NodeId, Member]
     ) -> list[tuple[ClockReading, bool]]:
         span_us = 2 * self._clock.error_bound_us
         asked_us = self._env.time.monotonic_us()
-        addresses = sorted({member.address for member in asked if member.address})
+        addresses = sorted({member.address for member in members if member.address})
         answers = await asyncio.gather(*[compare(self._env, address, span_us) for address in addresses])
-        found = [told for told in answers if told is not None and told[0].node in others]
-        readings = {theirs.node: theirs for theirs, _ in found}
-        self.refused = {(theirs.cluster_id, one) for theirs in readings.values() for one in theirs.refused}
-        for node in sorted({*readings, *(member.node for member in asked), *(self.full.keys() - others)}):
+        comparisons = [
+            comparison for comparison in answers if comparison is not None and comparison[0].node in others
+        ]
+        readings = {reading.node: reading for reading, _ in comparisons}
+        self.refused = {
+            (reading.cluster_id, refused_id)
+            for reading in readings.values()
+            for refused_id in reading.refused
+        }
+        for node in sorted({*readings, *(member.node for member in members), *(self.full.keys() - others)}):
             self.serving.pop(node, None)
             self.full.pop(node, None)
-            if (theirs := readings.get(node)) is None:
+            if (reading := readings.get(node)) is None:
                 self.silent_since_us.setdefault(node, asked_us)
                 continue
             self.silent_since_us.pop(node, None)
-            if not theirs.has_room:
+            if not reading.has_room:
                 self.full[node] = None
-            elif theirs.serves:
+            elif reading.serves:
                 self.serving[node] = None
-        return found
+        return comparisons
 
-    def _judge(
-        self, found: list[tuple[ClockReading, bool]], others: Mapping[NodeId, Member], host_id: str | None
+    def _update_fence(
+        self,
+        comparisons: list[tuple[ClockReading, bool]],
+        others: Mapping[NodeId, Member],
+        host_id: str | None,
     ) -> None:
         votes: dict[str | NodeId, bool] = {}
-        for theirs, agrees in found:
-            member = others[theirs.node]
+        for reading, agrees in comparisons:
+            member = others[reading.node]
             machine = machine_of_member(member)
-            if machine != self._machine and (host_id is None or member.host_id == host_id or theirs.serves):
+            if machine != self._machine and (host_id is None or member.host_id == host_id or reading.serves):
                 votes[machine] = agrees or votes.get(machine, False)
-        agree = 1 + sum(votes.values())
-        disagree = 1 + len(votes) - agree
-        outvoted = disagree > agree or (host_id is not None and disagree == agree)
+        agree_count = 1 + sum(votes.values())
+        disagree_count = 1 + len(votes) - agree_count
+        outvoted = disagree_count > agree_count or (host_id is not None and disagree_count == agree_count)
         if outvoted != self._clock.contradicted:
             self._clock.contradicted = outvoted
             verdict = "stops serving" if outvoted else "serves again"
-            self._env.event(f"clock: {disagree} members disagree, {agree - 1} agree: this node {verdict}")
+            self._env.event(
+                f"clock: {disagree_count} members disagree, {agree_count - 1} agree: this node {verdict}"
+            )
             if outvoted and host_id is not None:
                 self._env.event(
                     "the members do not share one clock, though they seem to be on one host: "

@@ -8,8 +8,9 @@ from txndb.errors import ProtocolError
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """Split "host:port" (IPv6 in brackets). Raises `ProtocolError` for other text, and for a malformed host name, for
-    which the resolver would raise an error that callers of a dial do not expect."""
+    """Split "host:port" (IPv6 in brackets). Raises `ProtocolError` for other text. That includes a malformed host
+    name, which would otherwise make the resolver raise an unexpected error on connecting.
+    """
     host, colon, port = address.rpartition(":")
     host = host.strip("[]")
     if not colon or not (port.isascii() and port.isdecimal()) or len(port) > 5 or int(port) > 65_535:
@@ -27,6 +28,6 @@ def _can_be_looked_up(host: str) -> bool:
             ipaddress.IPv6Address(host)
         else:
             host.encode("idna")
-    except ValueError:  # UnicodeError is one: an empty label, or one of more than 63 letters
+    except ValueError:  # includes UnicodeError, for an empty label or one over 63 characters
         return False
     return True

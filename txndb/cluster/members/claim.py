@@ -7,8 +7,8 @@ the directory knows, and the address under which it ran itself:
 1. Does a process answer *as this node*? Then the original runs, and this is a copy.
 2. Does a member know of a later start of this node than the directory does? Then this is an old copy.
 
-It asks before it counts its own start, so being refused once does not make the next try look newer. What it cannot
-find: a copy of a node that is down, or unreachable, and was not started since. A restored backup of a single node must
+It asks before it counts its own start, so being refused once does not make the next try look newer. It cannot
+detect a copy of a node that is down, or unreachable, and was not started since. A restored backup of a single node must
 be started under a new node id instead.
 """
 
@@ -51,8 +51,8 @@ _decode_answer = msgspec.msgpack.Decoder(ClaimAnswer).decode
 def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member], payload: bytes) -> bytes:
     """Answer a claim with what this member knows of the node."""
     claim = _decode_claim(payload)
-    known = members.get(claim.node)
-    return _encode(ClaimAnswer(cluster_id, node, known.incarnation if known is not None else 0))
+    member = members.get(claim.node)
+    return _encode(ClaimAnswer(cluster_id, node, member.incarnation if member is not None else 0))
 
 
 async def check_sole_process(env: Environment, identity: Identity, members: list[Member]) -> None:

@@ -6,8 +6,8 @@ answers name their sender's suspects, and the receiver probes those too. These a
 spread the news of a failure to all members in a few rounds.
 
 Invariants:
-1. A member is a suspect here only if it has not answered this node's own last probe. A rumour alone convicts nobody, so
-   a suspect needs no way to refute one.
+1. A member is a suspect here only if it has not answered this node's own last probe. Another node's report (a
+   *rumour*) is not enough, so a suspect needs no way to refute one.
 2. A suspect's silence is at most the time since this node last heard from it, whatever others report.
 3. Each member is probed within two passes of the shuffled list.
 
@@ -23,7 +23,7 @@ from txndb.cluster.environment import Rand
 from txndb.ids import NodeId
 
 PROBES: Final = 4
-"""The members probed in a round, besides suspects. So a cluster of up to five nodes probes everybody."""
+"""The members probed in a round, besides suspects. In a cluster of up to five nodes, these are all peers."""
 
 
 class FailureDetector:
@@ -41,7 +41,7 @@ class FailureDetector:
         self._heard_us: dict[NodeId, int] = {}
         self._rumours: dict[NodeId, int] = {}
         """The suspects of others, with the longest silence that was reported of each."""
-        self._checked: dict[NodeId, int] = {}
+        self._rumours_being_checked: dict[NodeId, int] = {}
         """The rumours that this round's probes check."""
 
     def on_heard(self, sender: NodeId, suspects: Mapping[NodeId, int]) -> None:
@@ -51,23 +51,25 @@ class FailureDetector:
         for suspect, silent_us in suspects.items():
             self._rumours[suspect] = max(silent_us, self._rumours.get(suspect, 0))
 
-    def next_round(self, others: Collection[NodeId], also: Collection[NodeId], passed_us: int) -> None:
-        """Judge the last round's probes, and choose the next ones. The members in `also` are probed out of turn."""
+    def next_round(
+        self, others: Collection[NodeId], extra_probes: Collection[NodeId], elapsed_us: int
+    ) -> None:
+        """Evaluate the last round's probes, and choose the next ones, which include `extra_probes`."""
         began_us = self._now_us
-        self._now_us = self._now_us + passed_us
+        self._now_us = self._now_us + elapsed_us
         self._heard_us.update(dict.fromkeys(self._heard, self._now_us))
-        silent = [one for one in self.probed if one not in self._heard and one in others]
-        self.suspects = {one: self._now_us - self._silent_since_us(one, began_us) for one in silent}
+        silent = [member for member in self.probed if member not in self._heard and member in others]
+        self.suspects = {member: self._now_us - self._silent_since_us(member, began_us) for member in silent}
         self._heard.clear()
-        self._checked = self._rumours
+        self._rumours_being_checked = self._rumours
         self._rumours = {}
-        rumoured = [one for one in self._checked if one in others]
-        self.probed = list(dict.fromkeys([*silent, *rumoured, *also, *self._next_in_turn(others)]))
+        rumoured = [member for member in self._rumours_being_checked if member in others]
+        self.probed = list(dict.fromkeys([*silent, *rumoured, *extra_probes, *self._next_in_turn(others)]))
 
     def _silent_since_us(self, member: NodeId, began_us: int) -> int:
         own_us = began_us - self.suspects.get(member, 0)
         heard_us = self._heard_us.setdefault(member, own_us)
-        return min(own_us, max(heard_us, began_us - self._checked.get(member, 0)))
+        return min(own_us, max(heard_us, began_us - self._rumours_being_checked.get(member, 0)))
 
     def _next_in_turn(self, others: Collection[NodeId]) -> list[NodeId]:
         if len(others) <= PROBES:
@@ -75,7 +77,7 @@ class FailureDetector:
         chosen: list[NodeId] = []
         while len(chosen) < PROBES:
             self._unprobed = self._unprobed or list(others)
-            one = self._unprobed.pop(self._rand.randrange(len(self._unprobed)))
-            if one in others and one not in chosen:
-                chosen.append(one)
+            member = self._unprobed.pop(self._rand.randrange(len(self._unprobed)))
+            if member in others and member not in chosen:
+                chosen.append(member)
         return chosen

@@ -1,5 +1,7 @@
 """Checks at every start, before a node serves, that it still reads the clock that its cluster shares (rule T1).
 
+E is the cluster's bound on clock error (`txndb.cluster.clocks.bound`).
+
 While E assumes one shared clock (`Identity.left_host`), a data directory that moved to another machine would use that
 machine's clock as if it were the shared one. So a starting node exchanges host ids with every member it can reach.
 Until it knows the result, its clock is not trusted: it takes part in Raft, but serves no requests and admits no nodes.
@@ -85,47 +87,53 @@ def with_host(identity: Identity, members: list[Member]) -> Identity:
 
 def answer(host: HostClockNode, payload: bytes) -> bytes:
     """Record a member's host, and answer with this node's."""
-    asked = _decode(payload)
-    if asked.cluster_id != host.identity.cluster_id:
-        raise StoreError("the question is from another cluster")
-    host.membership.merge(asked.members)
-    return _encode(_here(host, host.membership.snapshot()))
+    request = _decode(payload)
+    if request.cluster_id != host.identity.cluster_id:
+        raise StoreError(f"the host clock check comes from another cluster, {request.cluster_id.hex()}")
+    host.membership.merge(request.members)
+    return _encode(_describe_host(host, host.membership.snapshot()))
 
 
-def _here(host: HostClockNode, members: list[Member]) -> HostClockCheck:
-    known = host.identity
-    here = host.options.host_id
-    trusted = known.host_id == here
-    return HostClockCheck(known.cluster_id, host.node, here, known.settled_bound_us, members, trusted)
+def _describe_host(host: HostClockNode, members: list[Member]) -> HostClockCheck:
+    identity = host.identity
+    host_id = host.options.host_id
+    trusted = identity.host_id == host_id
+    return HostClockCheck(
+        identity.cluster_id, host.node, host_id, identity.settled_bound_us, members, trusted
+    )
 
 
 async def check_host(host: HostClockNode, join: list[str]) -> None:
     """Wait until the node may use its clock, then mark the clock as trusted and store the host."""
     env = host.env
-    here = host.options.host_id
-    moved = host.identity.host_id not in (None, here)
+    host_id = host.options.host_id
+    moved = host.identity.host_id not in (None, host_id)
     began_us = env.time.monotonic_us()
     problem: TxndbError | None = None
     while not host.identity.settled_bound_us:
         answers = await _ask(host, host.membership.snapshot(), join)
-        silent = [m.node for m in host.membership.snapshot() if m.node not in answers and m.node != host.node]
+        silent = [
+            member.node
+            for member in host.membership.snapshot()
+            if member.node not in answers and member.node != host.node
+        ]
         waited_us = env.time.monotonic_us() - began_us
-        if any(found.host_id != here for found in answers.values()):
+        if any(response.host_id != host_id for response in answers.values()):
             try:
-                await host.clock_bound.spread(max(found.settled_us for found in answers.values()))
+                await host.clock_bound.spread(max(response.settled_us for response in answers.values()))
                 break
             except (UnavailableError, StoreError) as error:  # members may start, or clocks synchronize
                 if problem is None or problem.message != error.message:
                     env.event(f"this node is on another host than others: {error.message}")
                 problem = error
-                reached = _serving(answers) | _silent(host, answers)
-                if host.identity.host_id == here and not _is_host_split(host, reached):
+                reached = _serving_hosts(answers) | _silent_hosts(host, answers)
+                if host.identity.host_id == host_id and not _is_host_split(host, reached):
                     break  # otherwise a member that moved and cannot serve would block the others' start
-        elif not moved or not silent or ((answers or _holds_all(host)) and waited_us > SILENCE_US):
+        elif not moved or not silent or ((answers or _holds_all_replicas(host)) and waited_us > SILENCE_US):
             break
         await asyncio.sleep(PAUSE_S)
-    if host.identity.host_id != here:
-        await host.remember(msgspec.structs.replace(host.identity, host_id=here))
+    if host.identity.host_id != host_id:
+        await host.remember(msgspec.structs.replace(host.identity, host_id=host_id))
     host.clock.placed = True
     host.membership.broadcast_members()  # nodes on other hosts that continued while this one did not serve check again
     on_reached(host)  # covers members that connected since the last request
@@ -140,24 +148,28 @@ def on_reached(host: HostClockNode) -> None:
 
 def _known_hosts(host: HostClockNode) -> dict[NodeId, str]:
     """Return the last known hosts of the connected members."""
-    return {m.node: m.host_id for m in host.membership.snapshot() if m.node in host.live_peers}
+    return {
+        member.node: member.host_id for member in host.membership.snapshot() if member.node in host.live_peers
+    }
 
 
-def _serving(answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
+def _serving_hosts(answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
     """Return the hosts of the members that report that they may serve."""
-    return {node: told.host_id for node, told in answers.items() if told.trusted}
+    return {node: response.host_id for node, response in answers.items() if response.trusted}
 
 
-def _silent(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
+def _silent_hosts(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
     """Return the last known hosts of the connected members that did not answer."""
-    return {node: where for node, where in _known_hosts(host).items() if node not in answers}
+    return {node: host_id for node, host_id in _known_hosts(host).items() if node not in answers}
 
 
 def _is_host_split(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
     """Return whether E assumes one clock, some members use another, and no majority is known to be on this host."""
-    away = sum(host_id != host.options.host_id for host_id in reached.values())
-    here = 1 + len(reached) - away
-    return bool(away) and not host.identity.left_host and 2 * here <= len(host.membership.members)
+    remote_count = sum(host_id != host.options.host_id for host_id in reached.values())
+    local_count = 1 + len(reached) - remote_count
+    return (
+        bool(remote_count) and not host.identity.left_host and 2 * local_count <= len(host.membership.members)
+    )
 
 
 async def _regain_trust(host: HostClockNode) -> None:
@@ -167,22 +179,22 @@ async def _regain_trust(host: HostClockNode) -> None:
     while True:
         members = [member for member in host.membership.snapshot() if member.node in host.live_peers]
         answers = await _ask(host, members, [])
-        serving = _serving(answers)
+        serving = _serving_hosts(answers)
         if _is_host_split(host, serving):
             try:
-                await host.clock_bound.spread(max(told.settled_us for told in answers.values()))
+                await host.clock_bound.spread(max(response.settled_us for response in answers.values()))
                 break
             except (UnavailableError, StoreError) as error:
                 if problem != error.message:
                     problem = error.message
                     host.env.event(f"this node stops serving, others are on another host: {problem}")
-        elif not _is_host_split(host, serving | _silent(host, answers)):
+        elif not _is_host_split(host, serving | _silent_hosts(host, answers)):
             break
         await asyncio.sleep(PAUSE_S)
     host.clock.placed = True
 
 
-def _holds_all(host: HostClockNode) -> bool:
+def _holds_all_replicas(host: HostClockNode) -> bool:
     """Return whether only this node has replicas. Then it must not wait for a node that joined and never came back."""
     held = host.store.descriptors()
     return bool(held) and all(node == host.node for descriptor in held for node in descriptor.nodes())
@@ -190,8 +202,8 @@ def _holds_all(host: HostClockNode) -> bool:
 
 async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> dict[NodeId, HostClockCheck]:
     """Ask the other members, at their last addresses and at those in `join`, and return the answers."""
-    mine = [member for member in host.membership.snapshot() if member.node == host.node]
-    question = _encode(_here(host, mine))
+    own_entry = [member for member in host.membership.snapshot() if member.node == host.node]
+    question = _encode(_describe_host(host, own_entry))
 
     async def ask(address: str) -> HostClockCheck | None:
         try:
@@ -199,12 +211,16 @@ async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> d
         except (TxndbError, msgspec.MsgspecError):
             return None  # it is down, starting, or of another version
 
-    addresses = sorted({m.address for m in members if m.address and m.node != host.node} | {*join})
-    found = {
-        told.node: told
-        for told in await asyncio.gather(*[ask(address) for address in addresses])
-        if told is not None and told.cluster_id == host.identity.cluster_id and told.node != host.node
+    addresses = sorted(
+        {peer.address for peer in members if peer.address and peer.node != host.node} | {*join}
+    )
+    responses = {
+        response.node: response
+        for response in await asyncio.gather(*[ask(address) for address in addresses])
+        if response is not None
+        and response.cluster_id == host.identity.cluster_id
+        and response.node != host.node
     }
-    for told in found.values():
-        host.membership.merge(told.members)
-    return found
+    for response in responses.values():
+        host.membership.merge(response.members)
+    return responses

@@ -41,31 +41,36 @@ class JoiningNode(BoundNode, Protocol):
 
 async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool = False) -> JoinResponse:
     """Ask any of the addresses, until one answers."""
-    complaints: dict[str, str] = {}
+    last_errors: dict[str, str] = {}
     while True:
         for address in addresses:
             try:
-                return await _ask(node, address, id_only)
+                return await _ask(node, address, id_only=id_only)
             except (StoreError, ProtocolError):
                 raise
             except TxndbError as error:
-                if complaints.get(address) != error.message:  # each reason once, not five times a second
-                    complaints[address] = error.message
+                if last_errors.get(address) != error.message:  # log each reason only once
+                    last_errors[address] = error.message
                     node.env.event(
                         f"cannot join through {address} yet: {error.message}. {error.hint}".rstrip(". ")
                     )
         await asyncio.sleep(JOIN_PAUSE_S)
 
 
-def _with_members(node: JoiningNode, addresses: list[str]) -> list[str]:
+def _addresses_to_try(node: JoiningNode, addresses: list[str]) -> list[str]:
     """Return the addresses of `--join`, then those of the other members: a node named there may have left."""
-    known = [one.address for one in node.membership.snapshot() if one.node != node.node]
-    return [*addresses, *(address for address in known if address not in (*addresses, node.address, ""))]
+    member_addresses = [member.address for member in node.membership.snapshot() if member.node != node.node]
+    return [
+        *addresses,
+        *(address for address in member_addresses if address not in (*addresses, node.address, "")),
+    ]
 
 
 async def join(node: JoiningNode, addresses: list[str]) -> None:
-    """Join the cluster. The clock is trusted only afterwards, as E may have been raised since the id was given."""
-    response = await ask_to_join(node, _with_members(node, addresses))
+    """Join the cluster. The clock is trusted only afterwards, because the clock error bound may have been raised
+    since the node got its id.
+    """
+    response = await ask_to_join(node, _addresses_to_try(node, addresses))
     await node.clock_bound.learn(response)
     await node.version.learn(response.promised_version, response.version)
     node.membership.merge(response.members)  # written, and synced with the identity
@@ -82,7 +87,7 @@ async def announce(node: JoiningNode, addresses: list[str]) -> None:
     """
     refusal = ""
     while True:
-        for address in _with_members(node, addresses):
+        for address in _addresses_to_try(node, addresses):
             try:
                 response = await _ask(node, address)
             except UnavailableError:
@@ -90,7 +95,7 @@ async def announce(node: JoiningNode, addresses: list[str]) -> None:
             except TxndbError as error:
                 if refusal != error.message:
                     refusal = error.message
-                    node.env.event(f"announce: {refusal}")
+                    node.env.event(f"could not announce this node to {address}: {refusal}")
                 continue
             await node.clock_bound.learn(response)
             await node.version.learn(response.promised_version, response.version)
@@ -101,7 +106,7 @@ async def announce(node: JoiningNode, addresses: list[str]) -> None:
 
 
 async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
-    """A store that comes back with `--join` must belong to the cluster it is pointed at."""
+    """Raise `StoreError` if a restarted node's `--join` addresses belong to another cluster than its store."""
     for address in addresses:
         try:
             answer = await node.env.transport.call(address, "cluster-id", b"", CHECK_TIMEOUT_US)
@@ -115,22 +120,22 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
         return
 
 
-async def _ask(node: JoiningNode, address: str, id_only: bool = False) -> JoinResponse:
+async def _ask(node: JoiningNode, address: str, *, id_only: bool = False) -> JoinResponse:
     """Send one join request. It is rebuilt each time, because the clock may be synchronized by now."""
     time = node.env.time
     request = JoinRequest(
-        PROTOCOL_VERSION,
-        node.cluster_id,
-        node.node,
-        node.incarnation,
-        node.address,
-        "",
-        node.locality,
-        node.options.host_id,
-        time.error_us(),
-        time.error_us(off_host=True),
-        id_only,
-        node.version.binary_version,
+        version=PROTOCOL_VERSION,
+        cluster_id=node.cluster_id,
+        node=node.node,
+        incarnation=node.incarnation,
+        address=node.address,
+        sql_address="",
+        locality=node.locality,
+        host_id=node.options.host_id,
+        error_us=time.error_us(),
+        off_host_error_us=time.error_us(off_host=True),
+        id_only=id_only,
+        binary_version=node.version.binary_version,
     )
     payload = await node.env.transport.call(address, "join", encode_join(request), JOIN_TIMEOUT_US)
     return decode_join_response(payload)

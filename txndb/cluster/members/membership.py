@@ -61,7 +61,7 @@ class MembershipNode(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """The node's identity, including E. Raises `UnavailableError` before the node has one."""
+        """The node's identity, including the clock error bound. Raises `UnavailableError` before the node has one."""
 
     @property
     def policy(self) -> Policy:
@@ -86,7 +86,7 @@ class Membership:
         self._ordered: tuple[list[Member], dict[NodeId, Member]] | None = None
 
     def add(self, member: Member) -> None:
-        """Record a member, or its new incarnation, without telling anybody."""
+        """Record a member, or its new incarnation, without notifying peers."""
         self.members[member.node] = member
         self._ordered = None
 
@@ -118,15 +118,15 @@ class Membership:
 
     def snapshot(self) -> list[Member]:
         """All members, by node id. The caller must not change the list."""
-        return (self._ordered or self._order())[0]
+        return (self._ordered or self._sort_members())[0]
 
     def others(self) -> Mapping[NodeId, Member]:
         """All members but this one, by node id."""
-        return (self._ordered or self._order())[1]
+        return (self._ordered or self._sort_members())[1]
 
-    def _order(self) -> tuple[list[Member], dict[NodeId, Member]]:
+    def _sort_members(self) -> tuple[list[Member], dict[NodeId, Member]]:
         members = [self.members[node] for node in sorted(self.members)]
-        self._ordered = members, {one.node: one for one in members if one.node != self._node.node}
+        self._ordered = members, {member.node: member for member in members if member.node != self._node.node}
         return self._ordered
 
     def send_members_to(self, to: NodeId) -> None:
@@ -135,7 +135,7 @@ class Membership:
 
     def broadcast_members(self, count: int | None = None) -> None:
         """Send the member list to the other members, or to the `count` that follow this one in the ring of ids."""
-        for node in sorted(self.others(), key=lambda one: one < self._node.node)[:count]:
+        for node in sorted(self.others(), key=lambda peer: peer < self._node.node)[:count]:
             self.send_members_to(node)
 
     async def admit(self, kv: KV, clock_bound: ClockBound, payload: bytes) -> bytes:
@@ -149,7 +149,7 @@ class Membership:
         if request.cluster_id and request.cluster_id != self._node.cluster_id:
             raise StoreError(
                 f"the data directory belongs to cluster {request.cluster_id.hex()}, "
-                f"this is {self._node.cluster_id.hex()}"
+                f"but this is cluster {self._node.cluster_id.hex()}"
             )
         try:
             parse_address(request.address)
@@ -162,9 +162,10 @@ class Membership:
         self._node.version.must_support(request.binary_version)
         clock_bound.check_host_known()
         if request.id_only:
-            return self._answer(await self._new_node_id(kv))
+            return self._encode_response(await self._new_node_id(kv))
         known = self.members.get(request.node)
-        if known is not None:  # its new address does not depend on E, and others must ask it there
+        # Record the new address first: a raise of the clock error bound must reach the node there.
+        if known is not None:
             self.merge(
                 [
                     msgspec.structs.replace(
@@ -179,38 +180,39 @@ class Membership:
         await clock_bound.admit(request)
         node = request.node or await self._new_node_id(kv)  # an older version sends node 0
         member = Member(
-            node,
-            request.incarnation,
-            request.address,
-            request.sql_address,
-            request.locality,
-            request.host_id,
-            request.binary_version,
+            node=node,
+            incarnation=request.incarnation,
+            address=request.address,
+            sql_address=request.sql_address,
+            locality=request.locality,
+            host_id=request.host_id,
+            binary_version=request.binary_version,
         )
         self.merge([member])
         await self.write_row(kv, member)
-        # After the merge: a raise of E that does not count the newcomer yet has failed here.
-        return self._answer(node)
+        # The response is built after the merge, from which point a raise of the clock error bound that omits the new
+        # node fails on this member.
+        return self._encode_response(node)
 
     async def _new_node_id(self, kv: KV) -> NodeId:
         """Allocate a node id above all known ones: the counter may have lost commits in a recovery (G13)."""
         highest = max([self._node.node, *self.members, *self._node.policy.stages])
         return NodeId(await take_number(kv, NEXT_NODE_KEY, highest + 1))
 
-    def _answer(self, node: NodeId) -> bytes:
-        known = self._node.identity
+    def _encode_response(self, node: NodeId) -> bytes:
+        identity = self._node.identity
         return _encode(
             JoinResponse(
-                self._node.cluster_id,
-                node,
-                known.error_bound_us,
-                known.latest_bound_us,
-                self.snapshot(),
-                self._node.descriptors(),
-                known.left_host,
-                known.settled_bound_us,
-                known.promised_version,
-                known.version,
+                cluster_id=self._node.cluster_id,
+                node=node,
+                error_bound_us=identity.error_bound_us,
+                latest_bound_us=identity.latest_bound_us,
+                members=self.snapshot(),
+                descriptors=self._node.descriptors(),
+                off_host=identity.left_host,
+                settled_us=identity.settled_bound_us,
+                promised_version=identity.promised_version,
+                version=identity.version,
             )
         )
 
@@ -229,16 +231,16 @@ def decode_join_response(payload: bytes) -> JoinResponse:
     try:
         return _decode_response(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not an answer to a join: {error}") from error
+        raise ProtocolError(f"malformed response to a join request: {error}") from error
 
 
-async def take_number(kv: KV, key: bytes, least: int) -> int:
+async def take_number(kv: KV, key: bytes, minimum: int) -> int:
     """Take the next number of a counter row, through consensus."""
-    taken = least
+    taken = minimum
 
     def next_value(old: bytes | None) -> bytes:
         nonlocal taken
-        taken = max(int.from_bytes(old or b"", "big"), least)
+        taken = max(int.from_bytes(old or b"", "big"), minimum)
         return (taken + 1).to_bytes(8, "big")
 
     await change_row(kv, key, next_value)

@@ -81,7 +81,7 @@ class ClusterVersion:
         """The newest version that this member's binary supports."""
         self._node = node
         self._raising = False
-        self._problem = ""
+        self._last_error = ""
         """Why the last raise failed."""
 
     @property
@@ -91,22 +91,22 @@ class ClusterVersion:
 
     def is_due(self) -> bool:
         """Whether every member supports a newer version than the cluster's."""
-        return not self._raising and self._common() > self._node.identity.version
+        return not self._raising and self._common_version() > self._node.identity.version
 
-    def _common(self) -> int:
+    def _common_version(self) -> int:
         return min((member.binary_version for member in self._node.all_members()), default=0)
 
     async def raise_if_due(self) -> None:
         """Raise the version to the newest that all members support. It is retried while `is_due`."""
         self._raising = True
-        version = self._common()
+        version = self._common_version()
         try:
             await self._raise(version)
             self._node.env.event(f"the cluster's version is {version}")
-            self._problem = ""
+            self._last_error = ""
         except TxndbError as error:
-            if self._problem != error.message:
-                self._problem = error.message
+            if self._last_error != error.message:
+                self._last_error = error.message
                 self._node.env.event(f"the cluster's version cannot be raised yet: {error.message}")
         finally:
             self._raising = False
@@ -118,21 +118,21 @@ class ClusterVersion:
             for member in members:
                 call = VersionCall(version, in_use, nodes, member.node)
                 if member.node == self._node.node:
-                    await self._take(call)
+                    await self._apply_step(call)
                 else:
                     await self._node.env.transport.call(
                         member.address, METHOD, _encode(call), CALL_TIMEOUT_US
                     )
 
     async def on_call(self, payload: bytes) -> bytes:
-        """Take a step for the raising member."""
+        """Apply one step of a version raise that another member runs."""
         call = _decode(payload)
         if call.to != self._node.node:
-            raise UnavailableError(f"node {self._node.node} is here now")
-        await self._take(call)
+            raise UnavailableError(f"expected node {call.to} at this address, found node {self._node.node}")
+        await self._apply_step(call)
         return b"ok"
 
-    async def _take(self, call: VersionCall) -> None:
+    async def _apply_step(self, call: VersionCall) -> None:
         if call.version > self.binary_version:
             raise StoreError(
                 f"node {self._node.node} speaks version {self.binary_version}, not {call.version}"
@@ -157,13 +157,13 @@ class ClusterVersion:
         """Store both versions, never lowering either, and return when they are synced."""
 
         async def remember() -> None:
-            known = self._node.identity
-            if promised > known.promised_version or in_use > known.version:
+            identity = self._node.identity
+            if promised > identity.promised_version or in_use > identity.version:
                 await self._node.remember(
                     msgspec.structs.replace(
-                        known,
-                        promised_version=max(known.promised_version, promised),
-                        version=max(known.version, in_use),
+                        identity,
+                        promised_version=max(identity.promised_version, promised),
+                        version=max(identity.version, in_use),
                     )
                 )
 
@@ -175,6 +175,6 @@ class ClusterVersion:
         promised = self._node.identity.promised_version
         if binary_version < promised:
             raise StoreError(
-                f"this cluster is at version {promised}; the node that asks speaks version {binary_version}",
+                f"this cluster is at version {promised}; the joining node speaks version {binary_version}",
                 hint="Start it with the release that the members run.",
             )

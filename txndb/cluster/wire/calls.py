@@ -8,11 +8,10 @@ timer of its own.
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 from txndb.clock import TimeSource
 from txndb.cluster.environment import Transport
-from txndb.cluster.wire.messages import KvRequest, KvResponse, encode_frame
+from txndb.cluster.wire.messages import Item, KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId
 from txndb.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
@@ -29,7 +28,7 @@ FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
 class PendingCall:
     """One request that waits for its answer."""
 
-    __slots__ = ("future", "heard_us", "item", "node", "scanning", "sendings", "sent_us")
+    __slots__ = ("future", "heard_us", "item", "node", "scanning", "send_count", "sent_us")
 
     def __init__(
         self, node: NodeId, item: KvRequest, future: asyncio.Future[api.Response], now_us: int
@@ -39,7 +38,7 @@ class PendingCall:
         self.future = future
         self.sent_us = now_us
         self.heard_us = now_us
-        self.sendings = 1
+        self.send_count = 1
         self.scanning: Tenant | None = None
         """The tenant of a snapshot scan."""
 
@@ -51,29 +50,29 @@ class Calls:
         self._transport = transport
         self._time = time
         self._loop = asyncio.get_running_loop()
-        self._outbox: dict[NodeId, list[Any]] = {}
+        self._outbox: dict[NodeId, list[Item]] = {}
         self._flush_due = False
-        self._number = 0
+        self._last_number = 0
         self._pending: dict[int, PendingCall] = {}
         self._serving: dict[tuple[NodeId, int], None] = {}
         """Requests of peers that are parked here."""
 
     def begin(self, incarnation: int) -> None:
         """Number calls by incarnation, so that a response to an earlier process is not taken for one of ours."""
-        self._number = incarnation << INCARNATION_SHIFT
+        self._last_number = incarnation << INCARNATION_SHIFT
 
     @property
     def next_number(self) -> int:
-        return self._number + 1
+        return self._last_number + 1
 
     # -- sending -------------------------------------------------------------------------------------------
 
-    def send(self, to: NodeId, item: Any) -> None:
+    def send(self, to: NodeId, item: Item) -> None:
         """Queue an item. Everything queued for one peer in this turn of the loop goes in one frame, if it fits."""
-        box = self._outbox.get(to)
-        if box is None:
-            box = self._outbox[to] = []
-        box.append(item)
+        queued = self._outbox.get(to)
+        if queued is None:
+            queued = self._outbox[to] = []
+        queued.append(item)
         if not self._flush_due:
             self._flush_due = True
             self._loop.call_soon(self.flush)
@@ -87,7 +86,7 @@ class Calls:
             for node, items in outbox.items():
                 self._send_frame(node, items)
 
-    def _send_frame(self, node: NodeId, items: list[Any]) -> None:
+    def _send_frame(self, node: NodeId, items: list[Item]) -> None:
         """Send the items in one frame, or in several if one would be so large that all might be dropped together."""
         frame = encode_frame(items)
         if len(frame) > FRAME_BYTES_GOAL and len(items) > 1:
@@ -105,9 +104,11 @@ class Calls:
     async def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, tenant: Tenant | None
     ) -> tuple[api.Response, bool]:
-        """Ask a node; (answer, whether it was sent more than once). Raises `UnavailableError`."""
-        self._number += 1
-        number = self._number
+        """Send a request to a node. Returns the response, and whether the request was sent more than once. Raises
+        `UnavailableError`.
+        """
+        self._last_number += 1
+        number = self._last_number
         item = KvRequest(number, range_id, request, None if tenant is None else tenant.share)
         call = PendingCall(node, item, self._loop.create_future(), self._time.monotonic_us())
         self._pending[number] = call
@@ -116,7 +117,7 @@ class Calls:
             tenant.remote_scans += 1
         self.send(node, item)
         try:
-            return await call.future, call.sendings > 1
+            return await call.future, call.send_count > 1
         finally:
             self._pending.pop(number, None)
             if call.scanning is not None:
@@ -129,7 +130,8 @@ class Calls:
             return
         if isinstance(item.response, api.Waiting):
             call.heard_us = self._time.monotonic_us()
-            if call.scanning is not None and call.sendings == 1:  # no duplicate has caused this
+            # The request was sent only once, so `Waiting` is not the answer to a duplicate.
+            if call.scanning is not None and call.send_count == 1:
                 call.scanning.on_scan_queued()
         elif not call.future.done():
             call.future.set_result(item.response)
@@ -142,7 +144,7 @@ class Calls:
                 self._fail(call, "does not answer")
             elif now_us - call.sent_us > RESEND_US:
                 call.sent_us = now_us
-                call.sendings += 1
+                call.send_count += 1
                 self.send(call.node, call.item)
 
     def on_peer_down(self, node: NodeId) -> None:
@@ -152,9 +154,9 @@ class Calls:
                 self._fail(call, "is unreachable")
 
     @staticmethod
-    def _fail(call: PendingCall, why: str) -> None:
+    def _fail(call: PendingCall, reason: str) -> None:
         if not call.future.done():
-            call.future.set_exception(UnavailableError(f"node {call.node} {why}"))
+            call.future.set_exception(UnavailableError(f"node {call.node} {reason}"))
 
     # -- calls of peers ------------------------------------------------------------------------------------
 

@@ -4,8 +4,8 @@
 
     call     = (method, payload)                  answer = 0 payload | 1 error
 
-Calls and snapshots travel over gRPC, which has no checksum of its own, and TCP's sees one damaged segment in 65,536
-pass. What is damaged counts as lost: `DamagedError` at the receiver, and at the caller that waits for its answer.
+Calls and snapshots travel over gRPC, which has no checksum of its own, and TCP's misses one damaged segment in
+65,536. A damaged message counts as lost: it raises `DamagedError` at the receiver and at the waiting caller.
 
 In a stream (`Chain`) each checksum begins with the one before, so a message that is missing, repeated or out of place
 does not match either, nor does one of another stream.
@@ -53,14 +53,16 @@ class Chain:
     def open(self, envelope: bytes) -> bytes:
         """Unwrap the next message. After a `DamagedError`, nothing of the stream may be used."""
         if len(envelope) <= _HEADER.size:
-            raise DamagedError("a message of another node arrived without its end")
+            raise DamagedError("a message from another node is truncated")
         version, checksum = _HEADER.unpack_from(envelope)
         if version != PROTOCOL_VERSION:
-            raise DamagedError("a message of another node is damaged, or of another version of the protocol")
+            raise DamagedError(
+                "a message from another node is damaged, or uses another version of the protocol"
+            )
         body = envelope[_HEADER.size :]
         self._checksum = zlib.crc32(body, self._checksum)
         if checksum != self._checksum:
-            raise DamagedError("a message of another node arrived damaged")
+            raise DamagedError("a message from another node arrived damaged")
         return body
 
 
@@ -118,8 +120,8 @@ def decode_answer(answer: bytes) -> bytes:
 
 def to_wire(error: TxndbError) -> bytes:
     """Encode an error."""
-    cut = _ERROR_TEXT_CHARS_MAX
-    return _encode(WireError(error.code, error.message[:cut], error.detail[:cut], error.hint[:cut]))
+    limit = _ERROR_TEXT_CHARS_MAX
+    return _encode(WireError(error.code, error.message[:limit], error.detail[:limit], error.hint[:limit]))
 
 
 def from_wire(data: bytes) -> TxndbError:
@@ -134,17 +136,17 @@ def _from_wire(data: bytes) -> TxndbError:
         wire = _decode_error(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
         return InternalError(f"malformed error from a peer: {e}")
-    cls = _classes().get(wire.sqlstate)
+    cls = _error_classes().get(wire.sqlstate)
     if cls is None:
         return SqlError(wire.sqlstate, wire.message, detail=wire.detail, hint=wire.hint)
     return cls(wire.message, detail=wire.detail, hint=wire.hint)
 
 
-def _classes() -> dict[str, type[TxndbError]]:
-    """The class to raise for each SQLSTATE: the ones code catches by class."""
-    found: dict[str, type[TxndbError]] = {}
+def _error_classes() -> dict[str, type[TxndbError]]:
+    """Return the exception class for each SQLSTATE that callers catch by class."""
+    by_sqlstate: dict[str, type[TxndbError]] = {}
     classes: list[type[TxndbError]] = [*TxndbError.__subclasses__(), DamagedError]
     for cls in classes:
         if cls is not SqlError:
-            found.setdefault(cls.sqlstate, cls)
-    return found
+            by_sqlstate.setdefault(cls.sqlstate, cls)
+    return by_sqlstate

@@ -45,11 +45,11 @@ class MemberCalls:
 
     def __init__(self, node: AskingNode) -> None:
         self._node = node
-        self._subjects: dict[str, tuple[Any, Callable[[Any], Awaitable[object]]]] = {}
+        self._handlers: dict[str, tuple[Any, Callable[[Any], Awaitable[object]]]] = {}
 
-    def answer(self, subject: str, kind: type[T], by: Callable[[T], Awaitable[object]]) -> None:
+    def answer(self, subject: str, question_type: type[T], handler: Callable[[T], Awaitable[object]]) -> None:
         """Register the handler of a subject."""
-        self._subjects[subject] = (kind, by)
+        self._handlers[subject] = (question_type, handler)
 
     async def ask(
         self, to: NodeId, subject: str, question: object, answer: type[T], timeout_us: int = TIMEOUT_US
@@ -64,17 +64,22 @@ class MemberCalls:
         if not address or node.version_in_use < Since.MEMBER_CALLS:
             return None
         try:
-            said = await node.env.transport.call(address, METHOD, payload, timeout_us)
-            return msgspec.msgpack.decode(said, type=answer)
+            response = await node.env.transport.call(address, METHOD, payload, timeout_us)
+            return msgspec.msgpack.decode(response, type=answer)
         except (TxndbError, msgspec.DecodeError):
             return None
 
     async def on_call(self, payload: bytes) -> bytes:
         """Dispatch a call to the handler of its subject."""
-        asked = msgspec.msgpack.decode(payload, type=_MemberRequest)
-        if (asked.cluster_id, asked.to) != (self._node.cluster_id, self._node.node):
-            raise UnavailableError("another node is here now")
-        if asked.subject not in self._subjects:
-            raise ProtocolError(f"unknown subject {asked.subject!r}")
-        kind, by = self._subjects[asked.subject]
-        return msgspec.msgpack.encode(await by(msgspec.msgpack.decode(asked.question, type=kind)))
+        request = msgspec.msgpack.decode(payload, type=_MemberRequest)
+        if (request.cluster_id, request.to) != (self._node.cluster_id, self._node.node):
+            raise UnavailableError(
+                f"expected node {request.to} of cluster {request.cluster_id.hex()} at this address, "
+                f"found node {self._node.node} of cluster {self._node.cluster_id.hex()}"
+            )
+        if request.subject not in self._handlers:
+            raise ProtocolError(f"unknown subject {request.subject!r}")
+        question_type, handler = self._handlers[request.subject]
+        return msgspec.msgpack.encode(
+            await handler(msgspec.msgpack.decode(request.question, type=question_type))
+        )

@@ -216,6 +216,6 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True):
     off_host: bool | None = None
     """Whether members have stopped sharing a clock, or None if unspecified."""
     settled_us: int | None = None
-    """An E that every member uses, or None if unspecified."""
+    """A clock error bound that every member uses, or None if unspecified."""
     promised_version: int = 1
     version: int = 1

@@ -41,26 +41,26 @@ def encode_packet(frames: Sequence[bytes]) -> bytes:
 class PacketReader:
     """Turns a stream of bytes into frames."""
 
-    __slots__ = ("_buffer", "_need", "bytes_max")
+    __slots__ = ("_buffer", "_needed_bytes", "bytes_max")
 
     def __init__(self, bytes_max: int = PACKET_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
         self._buffer = bytearray()
-        self._need = PACKET_HEADER.size
+        self._needed_bytes = PACKET_HEADER.size
 
     def feed(self, data: bytes) -> list[bytes]:
         """Take bytes, return the frames of all packets completed by them."""
         if self._buffer:
             # A large packet arrives in many pieces, which are parsed only once it is complete.
             self._buffer += data
-            if len(self._buffer) < self._need:
+            if len(self._buffer) < self._needed_bytes:
                 return []
             data = bytes(self._buffer)
             self._buffer.clear()
         frames: list[bytes] = []
         offset = 0
         size = len(data)
-        self._need = PACKET_HEADER.size
+        self._needed_bytes = PACKET_HEADER.size
         while size - offset >= PACKET_HEADER.size:
             length, checksum = PACKET_HEADER.unpack_from(data, offset)
             if length > self.bytes_max:
@@ -69,7 +69,7 @@ class PacketReader:
                 )
             end = offset + PACKET_HEADER.size + length
             if end > size:
-                self._need = end - offset
+                self._needed_bytes = end - offset
                 break
             self._split(data, offset + PACKET_HEADER.size, end, checksum, frames)
             offset = end

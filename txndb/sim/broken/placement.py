@@ -89,7 +89,7 @@ def _believe_rumours(self: FailureDetector, others: Collection[NodeId], *rest: A
     """F2: the suspects of others become suspects here, whether or not they answer."""
     _next_round(self, others, *rest)
     self.suspects |= {
-        one: self._now_us - since_us for one, since_us in self._checked.items() if one in others
+        one: self._now_us - since_us for one, since_us in self._rumours_being_checked.items() if one in others
     }
 
 
