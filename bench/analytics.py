@@ -1,4 +1,4 @@
-"""What columnar copies cost the transactions beside them, and how soon a report ends on demand. It uses one node."""
+"""Measures on one node how much columnar copies slow transactions, and how quickly a report can be cancelled."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def connect(node: LocalNode) -> psycopg.Connection[tuple[object, ...]]:
     return psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on")
 
 
-def beside_reports(node: LocalNode) -> None:
+def latency_during_reports(node: LocalNode) -> None:
     """Print the latency of point statements while a report runs in a loop."""
-    over, reports = threading.Event(), []
+    stop, reports = threading.Event(), []
 
     def report() -> None:
         with connect(node) as connection:
-            while not over.is_set():
+            while not stop.is_set():
                 reports.append(connection.execute(REPORT).rowcount)
 
     thread = threading.Thread(target=report)
@@ -49,30 +49,32 @@ def beside_reports(node: LocalNode) -> None:
                 began_s, key = time.monotonic(), key * 7919 % 199_999 + 1
                 connection.execute(text, [key])
                 times[name].append(time.monotonic() - began_s)
-    over.set()
+    stop.set()
     thread.join()
-    for name, spent in times.items():
-        p99_ms = quantiles(spent, n=100)[-1] * 1000
+    for name, latencies in times.items():
+        p99_ms = quantiles(latencies, n=100)[-1] * 1000
         print(
             f"point {name} beside {len(reports) / SECONDS:.0f} reports a second: p99 {p99_ms:.1f} ms (goal 20)"
         )
 
 
-def cost_to_writes(node: LocalNode, plain: LocalNode) -> None:
-    """Print the processor time of an update with a copy, as a multiple of that on a node without one."""
-    spent, counts = [processor_ms([one.info.pid]) for one in (node, plain)], [0, 0]
+def write_overhead(node: LocalNode, plain: LocalNode) -> None:
+    """Print the processor time of an update with a columnar copy, relative to a node without a copy."""
+    spent, counts = [processor_ms([server.info.pid]) for server in (node, plain)], [0, 0]
     for turn in range(2 * TURNS):
         counts[turn % 2] += run(WORKLOADS["update"], [(node, plain)[turn % 2].url], 18, TURN_S).count
     with connect(node) as connection:
-        connection.execute("SELECT count(*) FROM pgbench_accounts")  # this folds in the last changes
-    ours, theirs = (
-        (processor_ms([one.info.pid]) - before) / count
-        for one, before, count in zip((node, plain), spent, counts, strict=True)
+        connection.execute("SELECT count(*) FROM pgbench_accounts")  # applies pending changes to the copy
+    copy_ms, plain_ms = (
+        (processor_ms([server.info.pid]) - before) / count
+        for server, before, count in zip((node, plain), spent, counts, strict=True)
     )
-    print(f"an update with a copy: {ours * 1000:.0f} µs, {ours / theirs:.2f} times that without (goal 1.1)")
+    print(
+        f"an update with a copy: {copy_ms * 1000:.0f} µs, {copy_ms / plain_ms:.2f} times that without (goal 1.1)"
+    )
 
 
-def time_to_end(
+def time_to_interrupt(
     node: LocalNode, name: str, end: Callable[[psycopg.Connection[tuple[object, ...]]], object]
 ) -> None:
     """Print how long a running report takes to fail after `end` has been called."""
@@ -93,14 +95,14 @@ def main() -> None:
         LocalCluster(Path(directory, "rows"), 1) as plain,
     ):
         node, other = copied.nodes[0], plain.nodes[0]
-        for one, option in ((node, "on"), (other, "off")):
-            load(one.url, [WORKLOADS["update"]])
-            execute(one.url, f"ALTER TABLE pgbench_accounts SET (columnar = {option})", "ANALYZE")
+        for server, option in ((node, "on"), (other, "off")):
+            load(server.url, [WORKLOADS["update"]])
+            execute(server.url, f"ALTER TABLE pgbench_accounts SET (columnar = {option})", "ANALYZE")
         settle([node.info.pid, other.info.pid], quiet_s=2)
-        cost_to_writes(node, other)
-        beside_reports(node)
-        time_to_end(node, "a cancel", lambda connection: connection.cancel())
-        time_to_end(node, "SIGTERM", lambda _: node.stop())
+        write_overhead(node, other)
+        latency_during_reports(node)
+        time_to_interrupt(node, "a cancel", lambda connection: connection.cancel())
+        time_to_interrupt(node, "SIGTERM", lambda _: node.stop())
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""The processor time of DDL in a small and in a large catalog, on txndb and on PostgreSQL 15.
+"""Measures the processor time of DDL in a small and in a large catalog, on txndb and on PostgreSQL 15.
 
-The time is that of all server processes, without the client's. The query after each temporary table comes from another
-session, which has run it before: it shows whether that session has to plan again.
+The time covers all server processes and excludes the client. After each temporary table is created, another session
+repeats a prepared query, which shows whether the DDL forces that session to plan again.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def postgresql_pids(connection: psycopg.Connection) -> list[int]:
 
 
 def measure(url: str, sizes: Sequence[int], nodes: Sequence[int] = ()) -> Costs:
-    """Grow the catalog to each size in turn, and measure there. Without `nodes` the server is PostgreSQL."""
+    """Grow the catalog to each size and measure DDL. `nodes` holds txndb's process ids, and is empty for PostgreSQL."""
     costs: Costs = {}
     tables = 0
     with psycopg.connect(url, autocommit=True) as ddl, psycopg.connect(url, autocommit=True) as other:
@@ -89,7 +89,7 @@ def report(ours: Costs, peer: Costs, sizes: Sequence[int]) -> list[str]:
 
 
 def main() -> None:
-    """Parse the options, measure, print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tables", type=int, nargs=2, default=SIZES, metavar=("SMALL", "LARGE"))
     parser.add_argument("--nodes", type=int, default=1, help="PostgreSQL is always a single server")

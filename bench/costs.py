@@ -18,7 +18,7 @@ from transactions import processor_ms
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 ROWS = 50_000
-SOME = 2000
+SAMPLE_ROWS = 2000
 REPEATS = 5
 SETUP = (
     "CREATE TABLE t (id int PRIMARY KEY, scattered int, tenth int, few int, n int, price numeric, day date, note text)",
@@ -33,12 +33,12 @@ BY_HASH = "enable_nestloop enable_mergejoin enable_indexscan"
 
 
 def drained(query: str) -> str:
-    """Return a statement that makes all rows of a query at the gateway, and sends none."""
+    """Return a statement that produces all rows of a query at the gateway, but sends none to the client."""
     return f"{query} OFFSET {10 * ROWS}"
 
 
 class Step(NamedTuple):
-    """What to measure. `off` lists the planner's settings that are switched off."""
+    """An operation to measure. `off` lists the planner settings to disable."""
 
     title: str
     count: int
@@ -48,21 +48,27 @@ class Step(NamedTuple):
 
 
 SCAN = drained("SELECT id, n FROM t")
-SPREAD = ", ".join(str(number * (ROWS // SOME)) for number in range(SOME))
-ENTRIES = drained(f"SELECT id FROM t WHERE scattered < {5 * SOME}")
-LEFT = f"FROM t a {{}} WHERE a.id >= 0 AND a.id < {SOME}"
+SPREAD = ", ".join(str(number * (ROWS // SAMPLE_ROWS)) for number in range(SAMPLE_ROWS))
+ENTRIES = drained(f"SELECT id FROM t WHERE scattered < {5 * SAMPLE_ROWS}")
+LEFT = f"FROM t a {{}} WHERE a.id >= 0 AND a.id < {SAMPLE_ROWS}"
 OUTER = drained(f"SELECT a.scattered {LEFT.format('')}")
-EACH = f"SELECT count(({{}})) FROM generate_series(1, {SOME}) g"
+EACH = f"SELECT count(({{}})) FROM generate_series(1, {SAMPLE_ROWS}) g"
 EACH_BASELINE = EACH.format("SELECT g * 7 OFFSET 0")
 JOIN = "SELECT b.n FROM t a LEFT JOIN (SELECT id, n FROM t WHERE id < {}) b ON b.id = a.scattered + {} AND b.n >= 0"
 REQUESTS = (
-    Step("get request", SOME, EACH.format("SELECT n FROM t WHERE id = g * 7 OFFSET 0"), EACH_BASELINE),
+    Step("get request", SAMPLE_ROWS, EACH.format("SELECT n FROM t WHERE id = g * 7 OFFSET 0"), EACH_BASELINE),
     Step(
-        "scan request", SOME, EACH.format("SELECT id FROM t WHERE scattered = g * 7 OFFSET 0"), EACH_BASELINE
+        "scan request",
+        SAMPLE_ROWS,
+        EACH.format("SELECT id FROM t WHERE scattered = g * 7 OFFSET 0"),
+        EACH_BASELINE,
     ),
-    Step("key of a get", SOME, drained(f"SELECT n FROM t WHERE id IN ({SPREAD})"), off=BY_INDEX),
+    Step("key of a get", SAMPLE_ROWS, drained(f"SELECT n FROM t WHERE id IN ({SPREAD})"), off=BY_INDEX),
     Step(
-        "span with one entry", SOME, drained(f"SELECT id FROM t WHERE scattered IN ({SPREAD})"), off=BY_INDEX
+        "span with one entry",
+        SAMPLE_ROWS,
+        drained(f"SELECT id FROM t WHERE scattered IN ({SPREAD})"),
+        off=BY_INDEX,
     ),
     Step("scanned row, 2 columns", ROWS, SCAN),
 )
@@ -72,18 +78,18 @@ STEPS = (
     Step("row filtered out", ROWS, "SELECT id FROM t WHERE n < 0"),
     Step("row aggregated in the scan", ROWS, "SELECT few, sum(price) FROM t GROUP BY few"),
     Step("row of a backward scan", ROWS, drained("SELECT id, n FROM t ORDER BY id DESC"), off="enable_sort"),
-    Step("index entry", 5 * SOME, ENTRIES, off=BY_INDEX),
-    Step("fetched row, with its entry", 5 * SOME, ENTRIES.replace("id", "n", 1), off=BY_INDEX),
+    Step("index entry", 5 * SAMPLE_ROWS, ENTRIES, off=BY_INDEX),
+    Step("fetched row, with its entry", 5 * SAMPLE_ROWS, ENTRIES.replace("id", "n", 1), off=BY_INDEX),
     Step(
         "lookup join by key",
-        SOME,
+        SAMPLE_ROWS,
         drained(f"SELECT b.n {LEFT.format('LEFT JOIN t b ON b.id = a.scattered')}"),
         OUTER,
         BY_INDEX,
     ),
     Step(
         "lookup join by span, with one entry",
-        SOME,
+        SAMPLE_ROWS,
         drained(f"SELECT b.id {LEFT.format('LEFT JOIN t b ON b.scattered = a.scattered')}"),
         OUTER,
         BY_INDEX,
@@ -95,7 +101,7 @@ STEPS = (
         SCAN,
         "enable_nestloop enable_hashjoin",
     ),
-    Step("run of a subquery", SOME, EACH_BASELINE),
+    Step("run of a subquery", SAMPLE_ROWS, EACH_BASELINE),
     Step(
         "hash probe, with a match",
         ROWS,
@@ -126,7 +132,7 @@ STEPS = (
 
 
 def measure(url: str, pids: Sequence[int], step: Step) -> float:
-    """Return the microseconds of one row or request."""
+    """Return the processor time per row or request, in microseconds."""
     with psycopg.connect(url, autocommit=True) as connection:
         for setting in step.off.split():
             connection.execute(f"SET {setting} = off")
@@ -143,7 +149,7 @@ def measure(url: str, pids: Sequence[int], step: Step) -> float:
 
 
 def main() -> None:
-    """Parse the options, measure, print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1, choices=(1, 3), help="3 measures remote requests")
     nodes = parser.parse_args().nodes

@@ -1,4 +1,4 @@
-"""Measures what each allowed optimizer pass of DuckDB gains on TPC-H's data, or what another pass would gain.
+"""Measures the speed-up from each of DuckDB's optimizer passes on TPC-H, by default for the passes that txndb enables.
 
 Each query runs alternately with and without the pass. The figures are ratios of DuckDB's processor times.
 """
@@ -33,7 +33,7 @@ FURTHER_QUERIES = (
 
 
 def processor_s(probe: DuckProbe, statement: Statement, passes: frozenset[str]) -> float:
-    """Run a statement, but stop it after `QUERY_S_MAX`."""
+    """Return the processor time of a statement, which is interrupted after `QUERY_S_MAX`."""
     timer = threading.Timer(QUERY_S_MAX, probe.database._connection.interrupt)
     with probe.with_passes(passes):
         timer.start()
@@ -46,7 +46,7 @@ def processor_s(probe: DuckProbe, statement: Statement, passes: frozenset[str]) 
 
 
 def gain(probe: DuckProbe, statement: Statement, name: str) -> float:
-    """Return how many times as long a statement takes without a pass."""
+    """Return a statement's time without the named pass divided by its time with the pass."""
     with_pass = []
     without_pass = []
     for _ in range(ROUNDS):

@@ -1,4 +1,4 @@
-"""What a transaction costs each node: `make ledger`, or `python bench/ledger.py [WORKLOAD[:CLIENTS] …]`.
+"""Measures the cost of a transaction on each node: `make ledger`, or `python bench/ledger.py [WORKLOAD[:CLIENTS] …]`.
 
 Three node processes have one role each: the first holds all leases, the clients connect to the second, and the third
 only follows. Python calls on the event loop's thread are counted in a second run, because the profiler slows a node.
@@ -35,7 +35,7 @@ COLUMNS = {
     "syncs": "txndb_raft_log_flushes_total",
     "wake-ups": "wakeups",
 }
-BOUND_S = 60
+TIMEOUT_S = 60
 
 
 @contextmanager
@@ -59,11 +59,11 @@ def counted_cluster(source: Path) -> Iterator[list[LocalNode]]:
 
 
 def read_counters(node: LocalNode, request: signal.Signals = signal.SIGUSR1) -> Counter[str]:
-    """Signal a node, and return what it has counted so far."""
+    """Signal a node to write its counters, and return them."""
     path, pid = node.directory / "counters", node.info.pid
     path.unlink(missing_ok=True)
     os.kill(pid, request)
-    deadline_s = time.monotonic() + BOUND_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     while not path.exists():
         if time.monotonic() > deadline_s:
             raise SystemExit(f"node {node.number} wrote no counters: {node.last_log_line()}")
@@ -74,7 +74,7 @@ def read_counters(node: LocalNode, request: signal.Signals = signal.SIGUSR1) -> 
         counts |= {name: float(value) for name, value in lines}
     threads = Path(f"/proc/{pid}/task").glob("*/status")
     wakeups = sum(
-        int(one.read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]) for one in threads
+        int(status.read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]) for status in threads
     )
     return Counter(counts | {"processor_us": 1000 * processor_ms([pid]), "wakeups": wakeups})
 
@@ -88,7 +88,7 @@ def measure(nodes: list[LocalNode], name: str, clients: int, options: argparse.N
         outcome = run(WORKLOADS[name], urls, clients, seconds)
         used = [read_counters(node, request) - old for node, old in zip(nodes, before, strict=True)]
         return outcome.per_second, [
-            {key: one[key] / outcome.count for key in COLUMNS.values()} for one in used
+            {key: counters[key] / outcome.count for key in COLUMNS.values()} for counters in used
         ]
 
     rate, plain = costs(options.seconds, signal.SIGUSR1)
@@ -98,10 +98,10 @@ def measure(nodes: list[LocalNode], name: str, clients: int, options: argparse.N
         for node, role in zip(nodes, ROLES, strict=True):
             shutil.copy(node.directory / "counters.prof", options.profiles / f"{name}-{clients}-{role}.prof")
     cells = [
-        " / ".join(figure(one[key]) for one in (profiled if key == "calls" else plain))
+        " / ".join(figure(counters[key]) for counters in (profiled if key == "calls" else plain))
         for key in COLUMNS.values()
     ]
-    total = figure(sum(one["processor_us"] for one in plain))
+    total = figure(sum(counters["processor_us"] for counters in plain))
     return f"| {name} | {clients} | {rate:,.0f} | {total} | {' | '.join(cells)} |"
 
 
@@ -112,14 +112,14 @@ def figure(value: float) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("workloads", nargs="*", default=list(PGBENCH), help=", ".join(WORKLOADS))
-    parser.add_argument("--clients", type=int, default=18, help="for workloads that give no number")
+    parser.add_argument("--clients", type=int, default=18, help="for workloads given without :CLIENTS")
     parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--spread", action="store_true", help="connect clients to all three nodes")
     parser.add_argument("--source", type=Path, default=BENCH.parent, help="run the nodes from this checkout")
     parser.add_argument("--profiles", type=Path, help="keep each node's profile here, for pstats")
     options = parser.parse_args()
     cases = []
-    for name, _, clients in (one.partition(":") for one in options.workloads):
+    for name, _, clients in (argument.partition(":") for argument in options.workloads):
         if name not in WORKLOADS or not (clients or "1").isdecimal():
             parser.error(f"expected WORKLOAD[:CLIENTS] with one of {', '.join(WORKLOADS)}")
         cases.append((name, int(clients or options.clients)))

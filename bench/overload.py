@@ -1,7 +1,8 @@
-"""Overload and fair shares: throughput at rising client counts, and a quiet tenant's latency beside a greedy one.
+"""Measures throughput at rising client counts, and a quiet tenant's latency while a greedy tenant overloads the
+nodes.
 
-Clients are pgbench with prepared statements, spread evenly over the nodes. The quiet tenant has one connection, and its
-latency is that of each transaction, without the time by which pgbench was late in starting it.
+Clients are pgbench with prepared statements, spread evenly over the nodes. The quiet tenant has one connection. Its
+latency is measured per transaction, and excludes pgbench's schedule lag.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ def pgbench(workload: Workload, directory: Path, name: str) -> list[str]:
 
 
 def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, float]:
-    """Return the quiet tenant's median and 99th percentile. The warm-up is left out."""
+    """Return the median and 99th percentile of the quiet tenant's latency, excluding the warm-up."""
     skipped_s = warm_up_s(GREEDY_CLIENTS) + 1
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -118,7 +119,7 @@ def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, 
 
 
 def isolation(nodes: list[LocalNode], pair: str, seconds: int) -> str:
-    """Measure a quiet tenant alone and beside a greedy one, and return their line of the table."""
+    """Measure a quiet tenant with and without a greedy tenant, and return the table row."""
     quiet, greedy = (WORKLOADS[name] for name in pair.split(":"))
     alone = quiet_ms(nodes[0], quiet, seconds)
     with tempfile.TemporaryDirectory() as name:
@@ -151,8 +152,10 @@ def report(nodes: list[LocalNode], options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1)
-    parser.add_argument("--seconds", type=int, default=3, help="of each run; latencies take twice as long")
-    parser.add_argument("--rounds", type=int, default=3, help="a throughput is the median of so many runs")
+    parser.add_argument("--seconds", type=int, default=3, help="length of a run; doubled for latency runs")
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="report the median throughput of this many runs"
+    )
     parser.add_argument("--clients", type=int, nargs="+", default=CLIENTS)
     parser.add_argument("--workloads", nargs="*", choices=list(WORKLOADS), default=list(WORKLOADS))
     parser.add_argument("--pairs", nargs="*", default=PAIRS, metavar="QUIET:GREEDY")

@@ -1,6 +1,6 @@
 """The peer that txndb is compared with: three PostgreSQL servers under quorum-synchronous replication.
 
-A commit returns when the primary and one of its two standbys have flushed it, which is what three txndb nodes promise.
+A commit returns when the primary and one of its two standbys have flushed it, as with three txndb nodes.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ unix_socket_directories = ''
 shared_buffers = 256MB
 synchronous_standby_names = 'ANY 1 ({", ".join(STANDBYS)})'
 """
-BOUND_S = 60
+TIMEOUT_S = 60
 
 
 def program(name: str) -> Path | None:
-    """Find one of PostgreSQL's programs. Debian keeps the server's off the path."""
-    found = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=None) or shutil.which(name)
-    return Path(found) if found else None
+    """Find one of PostgreSQL's programs. Debian installs the server programs outside PATH."""
+    path = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=None) or shutil.which(name)
+    return Path(path) if path else None
 
 
 @contextmanager
@@ -48,12 +48,12 @@ def postgresql() -> Iterator[str | None]:
         def run(name: str, *arguments: str) -> None:
             command = [str(program(name)), *arguments]
             subprocess.run(
-                command, user=user, cwd=home, timeout=BOUND_S, check=True, stdout=subprocess.DEVNULL
+                command, user=user, cwd=home, timeout=TIMEOUT_S, check=True, stdout=subprocess.DEVNULL
             )
 
         def start(name: str) -> int:
             port = free_port()
-            options = f"-p {port} -c cluster_name={name}"  # a standby presents itself by this name
+            options = f"-p {port} -c cluster_name={name}"  # the primary identifies a standby by this name
             run("pg_ctl", "start", "-w", "-D", name, "-l", f"{name}.log", "-o", options)
             running.callback(run, "pg_ctl", "stop", "-m", "fast", "-D", name)
             return port
@@ -71,7 +71,7 @@ def postgresql() -> Iterator[str | None]:
 
 def wait_for_standbys(url: str) -> None:
     """Wait until both standbys count in the quorum."""
-    deadline_s = time.monotonic() + BOUND_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
     with psycopg.connect(url, autocommit=True) as connection:
         while connection.execute(query).fetchone() != (len(STANDBYS),):

@@ -1,4 +1,4 @@
-"""A cluster that heals, grows and shrinks, on real processes: `make bench`'s third table."""
+"""Measures how a cluster of real processes repairs itself, grows and shrinks. `make bench` runs it."""
 
 from __future__ import annotations
 
@@ -35,23 +35,23 @@ def sql(node: LocalNode, *statements: str) -> list:
         return cursor.fetchall() if cursor.description else []
 
 
-def until(done: Callable[[], object], bound_s: float = 300.0) -> float:
-    """The seconds it took."""
+def wait_until(done: Callable[[], object], timeout_s: float = 300.0) -> float:
+    """Poll until `done` returns a true value, and return the elapsed seconds."""
     began_s = time.monotonic()
     while not done():
-        if time.monotonic() - began_s > bound_s:
+        if time.monotonic() - began_s > timeout_s:
             raise TimeoutError
         time.sleep(0.25)
     return time.monotonic() - began_s
 
 
-def holders(node: LocalNode) -> list[NodeLoad]:
+def node_loads(node: LocalNode) -> list[NodeLoad]:
     return [
         NodeLoad(*row) for row in sql(node, f"SELECT {', '.join(NodeLoad._fields)} FROM txndb_internal.nodes")
     ]
 
 
-def table(node: LocalNode, rows: int, ranges: int) -> None:
+def create_table(node: LocalNode, rows: int, ranges: int) -> None:
     sql(node, "CREATE TABLE t (k int PRIMARY KEY, v text)")
     for cut in range(rows // ranges, rows, rows // ranges):
         sql(node, f"ALTER TABLE t SPLIT AT VALUES ({cut})")
@@ -60,26 +60,26 @@ def table(node: LocalNode, rows: int, ranges: int) -> None:
 
 @contextmanager
 def committing(node: LocalNode) -> Iterator[list[float]]:
-    """One client updates a row again and again; when each commit was acknowledged."""
+    """Update one row repeatedly in a thread. Yield a growing list of the times at which commits were acknowledged."""
     times: list[float] = []
-    over = threading.Event()
+    stop = threading.Event()
 
     def work() -> None:
         with txndb.connect(node.url, autocommit=True) as conn:
             for number in count():
                 conn.execute("UPDATE t SET v = %s WHERE k = 1", (str(number),))
                 times.append(time.monotonic())
-                if over.wait(0.002):
+                if stop.wait(0.002):
                     return
 
     thread = threading.Thread(target=work)
     thread.start()
     try:
-        until(lambda: times)
+        wait_until(lambda: times)
         yield times
         assert thread.is_alive(), "the client has failed"
     finally:
-        over.set()
+        stop.set()
         thread.join()
 
 
@@ -90,10 +90,10 @@ def longest_gap(times: list[float]) -> float:
 def repair(cluster: LocalCluster) -> Lines:
     first, victim = cluster.nodes[:2]
     sql(first, "SET CLUSTER SETTING node_dead_after = '5s'", "SET CLUSTER SETTING rebalance = off")
-    table(first, 100_000, 10)
+    create_table(first, 100_000, 10)
     cluster.add()
     victim.kill()
-    taken_s = until(lambda: not holders(first)[victim.info.node - 1].replicas) - 5
+    taken_s = wait_until(lambda: not node_loads(first)[victim.info.node - 1].replicas) - 5
     yield (
         "a lost node's 100,000 rows in 10 ranges are replaced, after `node_dead_after`",
         f"{taken_s:.1f} s",
@@ -104,8 +104,8 @@ def repair(cluster: LocalCluster) -> Lines:
 def grow(cluster: LocalCluster) -> Lines:
     first, lines = cluster.nodes[0], []
 
-    def change(demo: Demo, what: Callable[[], object]) -> tuple[float, float]:
-        """How long it took, and the worst window's transfers as a share of the usual ones before."""
+    def measure_change(demo: Demo, action: Callable[[], object]) -> tuple[float, float]:
+        """Run `action`. Return its duration, and the lowest throughput during it relative to the median before it."""
 
         def window() -> int:
             before = demo.tally.transfers
@@ -114,7 +114,7 @@ def grow(cluster: LocalCluster) -> Lines:
 
         usual = statistics.median(window() for _ in range(5))
         with ThreadPoolExecutor(1) as pool:
-            began_s, work, windows = time.monotonic(), pool.submit(what), []
+            began_s, work, windows = time.monotonic(), pool.submit(action), []
             while not work.done():
                 windows.append(window())
             work.result()
@@ -122,7 +122,7 @@ def grow(cluster: LocalCluster) -> Lines:
 
     def join() -> None:
         cluster.add(), cluster.add()
-        until(lambda: is_even(holders(first)))
+        wait_until(lambda: is_even(node_loads(first)))
 
     def leave() -> None:
         command = [str(Path(sys.executable).with_name("txndb")), "node", "decommission", "--url", first.url]
@@ -130,14 +130,18 @@ def grow(cluster: LocalCluster) -> Lines:
         cluster.nodes.pop(1).stop()
 
     def story(demo: Demo) -> None:
-        until(lambda: is_even(holders(first)))
-        taken_s, share = change(demo, join)
+        wait_until(lambda: is_even(node_loads(first)))
+        taken_s, share = measure_change(demo, join)
         lines.append(
             ("3 → 5 nodes under transfers: replicas and leases within ±1", f"{taken_s:.0f} s", "<= 120")
         )
         lines.append(("the slowest 2 s meanwhile, of the throughput before", f"{share:.0%}", ">= 50%"))
         lines.append(
-            ("a node with clients is decommissioned under transfers", f"{change(demo, leave)[0]:.0f} s", "–")
+            (
+                "a node with clients is decommissioned under transfers",
+                f"{measure_change(demo, leave)[0]:.0f} s",
+                "–",
+            )
         )
 
     demo = Demo(cluster, math.inf, kill=False, story=lambda it: asyncio.to_thread(story, it), splits=SPLITS)
@@ -150,7 +154,7 @@ def grow(cluster: LocalCluster) -> Lines:
 def move(cluster: LocalCluster) -> Lines:
     first = cluster.nodes[0]
     sql(first, "ALTER RANGE default CONFIGURE ZONE USING range_max_bytes = '2GB'")
-    table(first, 1, 1)
+    create_table(first, 1, 1)
     with txndb.connect(first.url, autocommit=True) as conn:
         for low in range(2, 512 * 1024, 8192):
             rows = [f"{k}\t{os.urandom(512).hex()}\n".encode() for k in range(low, low + 8192)]
@@ -159,7 +163,7 @@ def move(cluster: LocalCluster) -> Lines:
     gateway = cluster.add()
     with committing(gateway) as times:
         sql(first, "ALTER NODE 3 DECOMMISSION")
-        taken_s = until(lambda: not holders(first)[2].replicas)
+        taken_s = wait_until(lambda: not node_loads(first)[2].replicas)
     yield "a range of 512 MB moves", f"{taken_s:.0f} s", "–"
     yield "the longest gap between its commits meanwhile", f"{longest_gap(times):.2f} s", "< 1"
 
@@ -168,14 +172,14 @@ def processor_s(cluster: LocalCluster) -> float:
     fields = [
         Path(f"/proc/{node.info.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes
     ]
-    return sum(int(one[11]) + int(one[12]) for one in fields) / os.sysconf("SC_CLK_TCK")
+    return sum(int(stat[11]) + int(stat[12]) for stat in fields) / os.sysconf("SC_CLK_TCK")
 
 
 def idle(cluster: LocalCluster) -> Lines:
     first = cluster.nodes[0]
-    table(first, 1000, 1000)
-    until(lambda: min(one.leases for one in holders(first)) > 300)
-    time.sleep(75)  # the first round of garbage collection
+    create_table(first, 1000, 1000)
+    wait_until(lambda: min(load.leases for load in node_loads(first)) > 300)
+    time.sleep(75)  # wait for the first round of garbage collection
     before_s = processor_s(cluster)
     time.sleep(60)
     yield (
@@ -199,22 +203,22 @@ def idle(cluster: LocalCluster) -> Lines:
 
 
 def failover(cluster: LocalCluster) -> Lines:
-    table(cluster.nodes[0], 1, 1)
+    create_table(cluster.nodes[0], 1, 1)
     gaps = []
     for _ in range(20):
         leader = sql(cluster.nodes[0], "SHOW RANGES FROM TABLE t")[0][3]
         victim, gateway, _ = sorted(cluster.nodes, key=lambda node: node.info.node != leader)
         with committing(gateway) as times:
             victim.kill()
-            until(lambda enough=len(times) + 10: len(times) > enough)
+            wait_until(lambda enough=len(times) + 10: len(times) > enough)
         gaps.append(longest_gap(times))
         cluster.restart(victim)
     yield "leader killed with SIGKILL: the longest gap of 20", f"{max(gaps):.2f} s", "<= 1.5"
 
 
 def main() -> None:
-    """Parse the options, measure, print."""
-    measures = {one.__name__: one for one in (repair, grow, move, idle, failover)}
+    """Run the benchmark and print the results."""
+    measures = {measure.__name__: measure for measure in (repair, grow, move, idle, failover)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=measures, default=list(measures))
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")

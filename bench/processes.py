@@ -1,4 +1,4 @@
-"""The throughput of `txndb start --processes 2` and of one process, in turns, with pgbench on the same machine."""
+"""Compares the throughput of `txndb start --processes 2` with a single process, in alternating pgbench runs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WORKLOADS = {
 
 
 def load(url: str, processes: int) -> None:
-    """Load the table, and wait until its ranges are spread."""
+    """Load the table, and wait until its ranges are spread evenly over the processes."""
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int, name text)")
         connection.execute(

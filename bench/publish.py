@@ -1,4 +1,4 @@
-"""Writes a benchmark's table into the manual, which shows neither goals nor more digits than a rerun would confirm."""
+"""Writes a benchmark's table into the manual, without the goals and rounded to two significant digits."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ GOALS = ("goal", "floor")
 EXACT = ("clients", "nodes", "tables", "elections")
 
 
-def _two_digits(found: re.Match[str]) -> str:
-    value = float(f"{float(found[0].replace(',', '')):.2g}")
-    if value >= 10 or "." not in found[0]:
+def _two_digits(match: re.Match[str]) -> str:
+    value = float(f"{float(match[0].replace(',', '')):.2g}")
+    if value >= 10 or "." not in match[0]:
         return f"{value:,.0f}"
-    return min(found[0], f"{value:#.2g}", key=len)
+    return min(match[0], f"{value:#.2g}", key=len)
 
 
 def for_manual(text: str) -> str:
@@ -40,7 +40,7 @@ def for_manual(text: str) -> str:
 
 
 def replace_between(path: Path, name: str, text: str) -> None:
-    """Put a table in the place of the one between a file's two markers of this name."""
+    """Replace the table between the markers `<!-- name -->` and `<!-- /name -->` in a file."""
     begin, end = f"<!-- {name} -->\n", f"<!-- /{name} -->"
     head, found, rest = path.read_text("utf-8").partition(begin)
     if not found:

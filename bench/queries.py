@@ -1,6 +1,6 @@
 """Runs a shop's queries or TPC-H on txndb and on PostgreSQL, compares the answers, and prints the processor times.
 
-Nothing is prepared, so both servers may plan for the values. The exit status is 1 if an answer differs.
+No query is prepared, so both servers can plan with the parameter values. The exit status is 1 if an answer differs.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ sys.path.append(str(Path(__file__).parents[1]))
 from tests.postgres import temporary_postgres
 
 SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
-"""Each suite with its usual scale."""
+"""Each suite with its default scale."""
 ROUNDS = 3
 ROUND_S = 0.1
-"""A short query is repeated for this long, because the kernel accounts for a running thread only now and then."""
+"""A short query is repeated for this long, because the kernel updates a thread's processor time only periodically."""
 IDLE_SHARE = 0.1
 SETTLE_S_MAX = 120
 POSTGRES_SETTINGS = ("max_parallel_workers_per_gather = 0", "jit = off", "work_mem = '64MB'")
 
 
 class Server:
-    """A connection, and the processes that work for it. Without `pids` the server is PostgreSQL."""
+    """A connection and the server processes to measure. `pids` is empty for PostgreSQL."""
 
     def __init__(self, url: str, pids: Sequence[int] = ()) -> None:
         self.connection = psycopg.connect(url, autocommit=True, prepare_threshold=None)
@@ -57,7 +57,7 @@ class Server:
         self.settle()
 
     def prepare(self, suite: Suite, changed_percent: int) -> None:
-        """Ask each query twice, so that txndb builds the columnar copies that it wants, and then change some rows."""
+        """Run each query twice, so that txndb builds its automatic columnar copies, and then change some rows."""
         for query in () if self.is_postgres else suite.queries * 2:
             self.connection.execute(query.text, query.values)
         self.settle()
@@ -72,7 +72,7 @@ class Server:
                 break
 
     def measure(self, query: Query) -> tuple[float, list[list[bytes | None]]]:
-        """Return the mean milliseconds of the best round, and the answer as it was sent."""
+        """Return the mean processor time of the fastest round in milliseconds, and the raw result rows."""
         means = []
         for _ in range(ROUNDS):
             began, before_ms, runs = time.monotonic(), processor_ms(self.pids), 0
@@ -94,7 +94,7 @@ def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int)
         peer.prepare(suite, changed_percent)
         expected = [peer.measure(query) for query in suite.queries]
     rows = [[query.name, f"{ms:,.2f} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
-    last, is_right = ["**geometric mean**", ""], True
+    last, all_equal = ["**geometric mean**", ""], True
     for size in sizes:
         with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), size) as cluster:
             if size > 1:
@@ -105,20 +105,20 @@ def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int)
             server.prepare(suite, changed_percent)
             ratios = []
             for row, query, (peer_ms, answer) in zip(rows, suite.queries, expected, strict=True):
-                ms, found = server.measure(query)
+                ms, actual = server.measure(query)
                 ratios.append(ms / peer_ms)
-                is_right &= found == answer
+                all_equal &= actual == answer
                 row.append(
-                    f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{'' if found == answer else ' **wrong answer**'}"
+                    f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{'' if actual == answer else ' **wrong answer**'}"
                 )
             last.append(f"**{geometric_mean(ratios):.2g}**")
     head = ["query", "PostgreSQL", *(f"times that, {size} node{'s' * (size > 1)}" for size in sizes)]
     lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]
-    return "\n".join(lines) + "\n", is_right
+    return "\n".join(lines) + "\n", all_equal
 
 
 def main() -> int:
-    """Parse the options, measure, print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("--scale", type=float, help="1 for shop and 0.1 for tpch, if not given")
@@ -130,11 +130,11 @@ def main() -> int:
     if options.change and options.suite != "tpch":
         parser.error("only tpch has --change")
     make, scale = SUITES[options.suite]
-    text, is_right = run(make(options.scale or scale), options.nodes, options.columnar, options.change)
+    text, all_equal = run(make(options.scale or scale), options.nodes, options.columnar, options.change)
     print(text)
     if options.write is not None:
         replace_between(options.write, options.suite, text)
-    return 0 if is_right else 1
+    return 0 if all_equal else 1
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""Throughput as a share of PostgreSQL's: `make bench`, or `python bench/ratios.py [WORKLOAD …] [--write FILE]`.
+"""Measures throughput relative to PostgreSQL: `make bench`, or `python bench/ratios.py [WORKLOAD …] [--write FILE]`.
 
-Three txndb nodes and three PostgreSQL servers run on this machine, one system idle while the other is measured, in
-turns, so that whatever else the machine does hits both. Clients are spread over all gateways.
+Three txndb nodes and three PostgreSQL servers run on this machine. Runs alternate between the two systems, so that
+background load affects both equally. Clients are spread over all gateways.
 
-With `--minutes N` it runs one workload on txndb for that long, and then compares that cluster with a new one, in turns.
+With `--minutes N`, one workload runs on txndb for that long, and the cluster is then compared with a new one.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def prepare(nodes: list[LocalNode], name: str) -> None:
 
 
 def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace) -> str:
-    """Measure a case on both systems, and return its line of the table. A lone client tries each gateway in turn."""
+    """Measure a case on both systems, and return the table row. A single client uses another gateway in each round."""
     workload, rounds = WORKLOADS[case.workload], []
     for turn in range(options.rounds):
         first = turn % len(urls)
@@ -84,7 +84,7 @@ def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace)
 
 
 def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
-    """Return the table, or None without PostgreSQL."""
+    """Return the table of results, or None if PostgreSQL is not installed."""
     lines = [
         f"Three nodes, {os.cpu_count()} cores, clients on the same machine; "
         f"median of {options.rounds} runs of {options.seconds} s.",
@@ -106,12 +106,14 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
     return "\n".join(lines) + "\n"
 
 
-def endure(name: str, minutes: int, range_size: str | None) -> None:
-    """Print each minute's throughput, and then the throughput as a share of a new cluster's in its first minute. The
-    minutes cannot be compared with each other, because the machine's speed changes."""
+def run_sustained_load(name: str, minutes: int, range_size: str | None) -> None:
+    """Run a workload for `minutes`, and then compare the cluster's throughput with a new cluster's.
+
+    Each minute's throughput is printed too, but those figures are not comparable, because the machine's speed varies.
+    """
     workload = WORKLOADS[name]
 
-    def loaded(nodes: list[LocalNode]) -> list[str]:
+    def load_cluster(nodes: list[LocalNode]) -> list[str]:
         load(nodes[0].url, [workload])
         if range_size is not None:
             execute(
@@ -121,7 +123,7 @@ def endure(name: str, minutes: int, range_size: str | None) -> None:
         return [node.url for node in nodes]
 
     with three_nodes() as used, three_nodes() as new:
-        sides = loaded(used), loaded(new)
+        sides = load_cluster(used), load_cluster(new)
         for minute in range(1, minutes + 1):
             print(f"minute {minute}: {run(workload, sides[0], CLIENTS, 60).per_second:,.0f}/s", flush=True)
         turns = [[run(workload, side, CLIENTS, TURN_S).count for side in sides] for _ in range(60 // TURN_S)]
@@ -149,7 +151,7 @@ def main() -> None:
     if program("pgbench") is None:
         print("pgbench is not installed, so nothing is measured.", file=sys.stderr)
     elif options.minutes:
-        endure([*options.workloads, "update"][0], options.minutes, options.range_size)
+        run_sustained_load([*options.workloads, "update"][0], options.minutes, options.range_size)
     elif (text := ratios(cases, options)) is None:
         print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
     else:

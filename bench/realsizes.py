@@ -1,7 +1,7 @@
-"""Statements over hundreds of thousands of rows, and what others notice meanwhile. `make bench` runs it.
+"""Measures statements on large tables, and their effect on the latency of other clients. `make bench` runs it.
 
-Each statement runs once on a three-node txndb and once on PostgreSQL. Beside it three clients keep asking, on txndb
-each at another gateway: `SELECT 1`, an insert of one row, and a read of a row that the statement works on.
+Each statement runs once on three txndb nodes and once on PostgreSQL. Meanwhile three probe clients, each connected to
+a different txndb node, repeat `SELECT 1`, a single-row insert, and a read of a row that the statement uses.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from txndb.tools.localcluster import LocalCluster, wait_replicated
 ROWS = 300_000
 MANY_ROWS = 1_000_000
 PAUSE_S = 0.005
-"""Between two questions of a client beside the statement."""
+"""The pause between two queries of a probe."""
 INSERT_S = 0.1
-"""The most that 99 in 100 inserts may take beside a bulk load or an index build."""
+"""The goal for the 99th percentile of insert latency during a bulk load or an index build."""
 HEADING = (
     "statement",
     "txndb",
@@ -47,18 +47,18 @@ HEADING = (
 
 
 @dataclass
-class Beside:
-    """A client beside the statement: how long its question took each time."""
+class Probe:
+    """A client that repeats a query during the measured statement, and records the latencies."""
 
     url: str
     sql: str
     taken_s: list[float] = field(default_factory=list)
     error: str = ""
 
-    def ask(self, over: threading.Event) -> None:
-        """Ask until the statement is over."""
+    def repeat_query(self, stop: threading.Event) -> None:
+        """Repeat the query until `stop` is set or the query fails."""
         with psycopg.connect(self.url, autocommit=True) as connection:
-            while not over.is_set():
+            while not stop.is_set():
                 began_s = time.perf_counter()
                 try:
                     connection.execute(self.sql.encode())
@@ -68,37 +68,37 @@ class Beside:
                 self.taken_s.append(time.perf_counter() - began_s)
                 time.sleep(PAUSE_S)
 
-    def told(self, share: float) -> str:
-        """The percentile in milliseconds, or the error that ended it."""
+    def format_latency(self, share: float) -> str:
+        """Format a latency percentile in milliseconds, or return the error that stopped the probe."""
         if self.error:
             return self.error.partition("\n")[0]
         return f"{number(1000 * percentile(sorted(self.taken_s), share))} ms"
 
 
 @contextmanager
-def bystanders(urls: list[str], table: str) -> Iterator[list[Beside]]:
-    """Three clients that ask while the block runs."""
-    questions = (
+def running_probes(urls: list[str], table: str) -> Iterator[list[Probe]]:
+    """Run the three probes for the duration of the `with` block."""
+    queries = (
         "SELECT 1",
         "INSERT INTO beside (at) VALUES (now())",
         f"SELECT * FROM {table} WHERE id = 4711" if table else "SELECT 2",
     )
-    crew = [Beside(urls[(i + 1) % len(urls)], sql) for i, sql in enumerate(questions)]
-    over = threading.Event()
-    threads = [threading.Thread(target=one.ask, args=(over,)) for one in crew]
+    probes = [Probe(urls[(i + 1) % len(urls)], sql) for i, sql in enumerate(queries)]
+    stop = threading.Event()
+    threads = [threading.Thread(target=probe.repeat_query, args=(stop,)) for probe in probes]
     for thread in threads:
         thread.start()
     try:
-        yield crew
+        yield probes
     finally:
-        over.set()
+        stop.set()
         for thread in threads:
             thread.join()
 
 
 @dataclass(frozen=True)
 class Statement:
-    """A line of the table. `floor`: seconds, or so many times what PostgreSQL takes if `times` is set."""
+    """A statement to measure. `floor` is its goal in seconds, or a multiple of PostgreSQL's time if `times` is set."""
 
     title: str
     run: Callable[[str], None]
@@ -106,13 +106,13 @@ class Statement:
     table: str = "real"
     times: bool = False
     rows: int = 0
-    """Given: the figure is rows a second, and the floor is the least."""
+    """If not zero, the result is reported in rows per second, and `floor` is the minimum rate."""
     insert_s: float = 0
-    """Given: the floor for the inserts beside it."""
+    """If not zero, the goal for the 99th percentile of the latency of concurrent inserts."""
 
 
 def sql(text: str) -> Callable[[str], None]:
-    """Run a statement and fetch what it gives."""
+    """Return a function that runs a statement at a URL and fetches its rows."""
 
     def run(url: str) -> None:
         with psycopg.connect(url, autocommit=True) as connection:
@@ -124,7 +124,7 @@ def sql(text: str) -> Callable[[str], None]:
 
 
 def load(table: str, rows: int) -> Callable[[str], None]:
-    """COPY of rows that lie ready."""
+    """Return a function that loads a table with COPY. The rows are generated in advance, outside the measurement."""
     lines = [f"{i}\t{i * 7919 % rows}\t{i % 100}\tnote number {i} of this table\n" for i in range(rows)]
     pieces = ["".join(lines[i : i + 1000]).encode() for i in range(0, rows, 1000)]
 
@@ -138,7 +138,7 @@ def load(table: str, rows: int) -> Callable[[str], None]:
 
 
 def pgbench_tables(url: str) -> None:
-    """`pgbench -i -s 10`: a million accounts."""
+    """Load a million accounts with `pgbench -i -s 10`."""
     subprocess.run([str(program("pgbench")), "-i", "-q", "-s", "10", url], check=True, capture_output=True)
 
 
@@ -147,10 +147,10 @@ PREPARE = ("CREATE TABLE beside (id bigserial PRIMARY KEY, at timestamptz)", f"C
 
 
 def statements(rows: int, many: int) -> list[Statement]:
-    """The table's lines in the order they run."""
+    """Return the statements to measure, in the order in which they run."""
     return [
         Statement(f"COPY of {rows:,} rows, rows/s", load("real", rows), 35_000, "", rows=rows),
-        # Without it, the next statement would pay for the end of COPY's commit and for an automatic analysis.
+        # Without ANALYZE, the next measurement would include the rest of COPY's commit and an automatic analysis.
         Statement("ANALYZE of them", sql("ANALYZE real"), 0),
         Statement(
             "CREATE INDEX on them", sql("CREATE INDEX real_k ON real (k)"), 5, times=True, insert_s=INSERT_S
@@ -172,7 +172,7 @@ def statements(rows: int, many: int) -> list[Statement]:
 
 
 def leases_lost(cluster: LocalCluster | None) -> int:
-    """Each costs an election. Those that are handed over, for balance, are not among them."""
+    """Count the lost leases, each of which causes an election. Lease transfers for rebalancing do not count."""
     count = 0
     for node in cluster.nodes if cluster is not None else ():
         with urlopen(f"http://{node.info.http}/metrics") as page:
@@ -181,42 +181,50 @@ def leases_lost(cluster: LocalCluster | None) -> int:
     return count
 
 
-def measure(one: Statement, urls: list[str], cluster: LocalCluster | None) -> tuple[float, list[Beside], int]:
-    """(seconds, who asked beside it, elections)."""
+def measure(
+    statement: Statement, urls: list[str], cluster: LocalCluster | None
+) -> tuple[float, list[Probe], int]:
+    """Run a statement, and return its duration in seconds, the probes, and the number of elections."""
     before = leases_lost(cluster)
-    with bystanders(urls, one.table) as crew:
+    with running_probes(urls, statement.table) as probes:
         began_s = time.perf_counter()
-        one.run(urls[0])
+        statement.run(urls[0])
         taken_s = time.perf_counter() - began_s
-    return taken_s, crew, leases_lost(cluster) - before
+    return taken_s, probes, leases_lost(cluster) - before
 
 
-def line(one: Statement, taken_s: float, crew: list[Beside], elections: int, peer_s: float | None) -> str:
-    """The table's line; a missed floor is marked."""
+def line(
+    statement: Statement, taken_s: float, probes: list[Probe], elections: int, peer_s: float | None
+) -> str:
+    """Format a statement's table row, and mark missed goals."""
     value, peer = taken_s, peer_s
-    if one.rows:
-        value, peer = one.rows / taken_s, one.rows / peer_s if peer_s else None
-        missed = value < one.floor
+    if statement.rows:
+        value, peer = statement.rows / taken_s, statement.rows / peer_s if peer_s else None
+        missed = value < statement.floor
     else:
-        missed = bool(one.floor) and taken_s > one.floor * ((peer_s or taken_s) if one.times else 1)
-    floor = f"{'>=' if one.rows else '<='} {one.floor:,g}{' times PostgreSQL' if one.times else ''}"
-    inserts = crew[1]
-    is_slow = one.insert_s and (inserts.error or percentile(sorted(inserts.taken_s), 0.99) >= one.insert_s)
+        missed = bool(statement.floor) and taken_s > statement.floor * (
+            (peer_s or taken_s) if statement.times else 1
+        )
+    floor = f"{'>=' if statement.rows else '<='} {statement.floor:,g}{' times PostgreSQL' if statement.times else ''}"
+    inserts = probes[1]
+    is_slow = statement.insert_s and (
+        inserts.error or percentile(sorted(inserts.taken_s), 0.99) >= statement.insert_s
+    )
     cells = [
-        one.title,
-        f"{number(value)}{'' if one.rows else ' s'}{' **missed**' if missed else ''}",
-        floor if one.floor else "–",
-        "–" if peer is None else f"{number(peer)}{'' if one.rows else ' s'}",
-        crew[0].told(0.99),
-        f"{inserts.told(0.99)}{' **missed**' if is_slow else ''}",
-        crew[2].told(1) if one.table else "–",
+        statement.title,
+        f"{number(value)}{'' if statement.rows else ' s'}{' **missed**' if missed else ''}",
+        floor if statement.floor else "–",
+        "–" if peer is None else f"{number(peer)}{'' if statement.rows else ' s'}",
+        probes[0].format_latency(0.99),
+        f"{inserts.format_latency(0.99)}{' **missed**' if is_slow else ''}",
+        probes[2].format_latency(1) if statement.table else "–",
         str(elections),
     ]
     return f"| {' | '.join(cells)} |"
 
 
 def large_result(url: str, pid: int) -> str:
-    """A result of a gigabyte: the gateway's memory while a client reads it row by row."""
+    """Measure the gateway's peak memory while a client streams a 1 GB result, and return the table row."""
     peak = 0
     with psycopg.connect(url) as connection, connection.cursor() as cursor:
         rows = cursor.stream(b"SELECT g, repeat('x', 10000) FROM generate_series(1, 100000) g")
@@ -228,7 +236,7 @@ def large_result(url: str, pid: int) -> str:
 
 
 def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
-    """Everything; the table."""
+    """Run all measurements, and return the table of results."""
     lines = [f"| {' | '.join(HEADING)} |", "|---" * len(HEADING) + "|"]
     with tempfile.TemporaryDirectory(prefix="txndb-real-") as directory:
         base = Path(directory)
@@ -239,24 +247,24 @@ def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
             for url in (ours[0], peer):
                 for text in PREPARE if url else ():
                     sql(text)(url)
-            for one in statements(rows, many):
-                if only and one.title.split()[0] not in ("COPY", "ANALYZE", *only.split(",")):
+            for statement in statements(rows, many):
+                if only and statement.title.split()[0] not in ("COPY", "ANALYZE", *only.split(",")):
                     continue
-                if one.table == "many":
+                if statement.table == "many":
                     for url in (ours[0], peer):
                         if url:
                             sql(f"CREATE TABLE many {COLUMNS}")(url)
                             sql("CREATE INDEX many_k ON many (k)")(url)
                             load("many", many)(url)
-                peer_s = measure(one, [peer], None)[0] if peer else None
+                peer_s = measure(statement, [peer], None)[0] if peer else None
                 try:
-                    taken_s, crew, elections = measure(one, ours, cluster)
+                    taken_s, probes, elections = measure(statement, ours, cluster)
                 except (psycopg.Error, subprocess.CalledProcessError) as e:
-                    told = getattr(e, "stderr", b"") or str(e).encode()
-                    failed = told.decode().strip().splitlines()[-1]
-                    lines.append(f"| {one.title} | **failed**: {failed} |{' – |' * 6}")
+                    error_output = getattr(e, "stderr", b"") or str(e).encode()
+                    failed = error_output.decode().strip().splitlines()[-1]
+                    lines.append(f"| {statement.title} | **failed**: {failed} |{' – |' * 6}")
                 else:
-                    lines.append(line(one, taken_s, crew, elections, peer_s))
+                    lines.append(line(statement, taken_s, probes, elections, peer_s))
                 print(lines[-1], file=sys.stderr, flush=True)
             lines.append(streamed)
     heading = f"Three nodes, {os.cpu_count()} cores, clients on the same machine; each statement once."
@@ -264,12 +272,14 @@ def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
 
 
 def main() -> None:
-    """Parse the options, measure, print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--many", type=int, default=MANY_ROWS)
     parser.add_argument(
-        "--only", default="", help="first words of the lines wanted, with commas; COPY and ANALYZE always run"
+        "--only",
+        default="",
+        help="comma-separated first words of the statements to run; COPY and ANALYZE always run",
     )
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()

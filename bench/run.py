@@ -1,6 +1,6 @@
-"""A node's start, memory, idle cost and failover, and the embedded database: `python bench/run.py [--write FILE]`.
+"""Measures a node's start time, memory, idle cost and failover time, and inserts into the embedded database.
 
-A floor that is missed is marked. `ratios.py` measures throughput.
+Run it as `python bench/run.py [--write FILE]`. Missed goals are marked. `ratios.py` measures throughput.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Row = tuple[str, str, str]
 
 
 def process_rows(cluster: LocalCluster) -> list[Row]:
-    """Start, idle cost and memory of nodes that have done nothing yet."""
+    """Measure the start time, idle processor use and memory of newly started nodes."""
     pids = [node.info.pid for node in cluster.nodes]
     before_ms = processor_ms(pids)
     time.sleep(IDLE_S)
@@ -42,13 +42,13 @@ def process_rows(cluster: LocalCluster) -> list[Row]:
 
 
 def memory_row(title: str, cluster: LocalCluster) -> Row:
-    """The largest node's memory."""
+    """Return a table row with the highest resident memory of any node."""
     memory = max(resident_bytes_of(node.info.pid) for node in cluster.nodes) / 1e6
     return row(title, memory, 150, at_most=True)
 
 
 def row(title: str, value: float, floor: float, *, at_most: bool) -> Row:
-    """Format a line, and mark a value that misses its floor."""
+    """Format a table row, and mark a value that misses the goal `floor`."""
     missed = value > floor if at_most else value < floor
     return (
         title,
@@ -58,18 +58,18 @@ def row(title: str, value: float, floor: float, *, at_most: bool) -> Row:
 
 
 def number(value: float) -> str:
-    """Four digits are enough, but thousands are not written as powers."""
+    """Format a value with four significant digits, or as a whole number from 1,000 up."""
     return f"{value:,.0f}" if value >= 1000 else f"{value:.4g}"
 
 
 def table(rows: list[Row], heading: str) -> str:
-    """Markdown."""
+    """Format the rows as a Markdown table."""
     lines = [heading, "", "| figure | txndb | floor |", "|---|---|---|"]
     return "\n".join(lines + [f"| {' | '.join(cells)} |" for cells in rows]) + "\n"
 
 
 def failover_row(seconds: float) -> Row:
-    """The demo's gap: leader SIGKILL to the next commit."""
+    """Run the demo to measure the time from killing the leader to the next commit."""
     command = [sys.executable, "-m", "txndb.server", "demo", "--json", "--seconds", str(seconds)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode not in (0, 1) or not done.stdout:
@@ -82,7 +82,7 @@ def failover_row(seconds: float) -> Row:
 
 
 def embedded_row(seconds: float) -> Row:
-    """Inserts into a database in this process."""
+    """Measure the insert rate of an embedded in-memory database."""
     connection = connect(autocommit=True)
     cursor = connection.cursor()
     cursor.execute("CREATE TABLE bench_insert (id BIGINT PRIMARY KEY, value TEXT NOT NULL)")
@@ -96,7 +96,7 @@ def embedded_row(seconds: float) -> Row:
 
 
 def measure(seconds: int) -> str:
-    """Return the table."""
+    """Run all measurements, and return the table of results."""
     with (
         tempfile.TemporaryDirectory(prefix="txndb-bench-") as directory,
         LocalCluster(Path(directory), 3, ["--cache", "16MB"]) as cluster,
@@ -113,7 +113,7 @@ def measure(seconds: int) -> str:
 
 
 def main() -> None:
-    """Parse the options, measure, print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=4)
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")

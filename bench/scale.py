@@ -1,7 +1,8 @@
-"""What a node costs as the cluster grows, measured in the simulator with ranges and load in proportion to the nodes.
+"""Measures in the simulator how the cost per node changes as nodes, ranges and load grow in proportion.
 
-Each node has one client, which runs point reads, single-row updates and transfers on random rows. A message is a frame
-or a call that a node receives. Processor time is that of the node's callbacks, with the simulated disk and network.
+Each node has one client, which runs point reads, single-row updates and transfers on random rows. A message is a
+frame or a call that a node receives. Processor time covers the node's callbacks, including the simulated disk and
+network.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.trace import Trace
 
 SIZES = (3, 10, 30, 100)
-RANGES_A_NODE = 3
-ROWS_A_RANGE = 100
-TRANSACTIONS_A_SECOND = 20
+RANGES_PER_NODE = 3
+ROWS_PER_RANGE = 100
+TRANSACTIONS_PER_SECOND = 20
 """The rate of each node's client."""
 MEASURED_S = 12
 SETTLED_S = 12
@@ -55,7 +56,7 @@ class Meter(Trace):
 
 
 class Costs(NamedTuple):
-    """What each node needed in a virtual second."""
+    """Each node's messages and processor time per simulated second."""
 
     messages: list[float]
     microseconds: list[float]
@@ -69,7 +70,7 @@ class Cluster:
         network = Network(self.loop, Random(1), NetworkOptions(), self.meter)
         policy = Policy(settings=ClusterSettings(consistency_check_interval=0))
         self.hosts = Machinery(network, node_parts(real_periods=True), 1, size, policy=policy).hosts()
-        self.rows = size * RANGES_A_NODE * ROWS_A_RANGE
+        self.rows = size * RANGES_PER_NODE * ROWS_PER_RANGE
         self.committed = 0
 
     def nodes(self) -> list[Node]:
@@ -81,7 +82,7 @@ class Cluster:
         return connection
 
     async def set_up(self) -> float:
-        """Start the nodes and load the table. Return the virtual seconds until it was spread."""
+        """Start the nodes and load the table. Return the simulated seconds that rebalancing took."""
         for host in self.hosts:
             host.start()
             while not host.ready:  # noqa: ASYNC110 - the time is virtual
@@ -89,7 +90,7 @@ class Cluster:
         session = await self.connect(0)
         await session.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
         await session.execute(f"INSERT INTO accounts SELECT i, 0 FROM generate_series(0, {self.rows - 1}) i")
-        cuts = ", ".join(f"({key})" for key in range(0, self.rows, ROWS_A_RANGE))
+        cuts = ", ".join(f"({key})" for key in range(0, self.rows, ROWS_PER_RANGE))
         await session.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
         began_s = changed_s = self.loop.time()
         before = None
@@ -107,12 +108,12 @@ class Cluster:
         )
         due_s = self.loop.time()
         while True:
-            due_s += self.rng.expovariate(TRANSACTIONS_A_SECOND)
+            due_s += self.rng.expovariate(TRANSACTIONS_PER_SECOND)
             await asyncio.sleep(due_s - self.loop.time())
-            one, other = sorted(self.rng.sample(range(self.rows), 2))
-            key = self.rng.choice((one, other))
+            payer, payee = sorted(self.rng.sample(range(self.rows), 2))
+            key = self.rng.choice((payer, payee))
             read, write = [("SELECT balance FROM accounts WHERE id = $1", (key,))], [(update, (0, key))]
-            transfer = [("BEGIN", ()), (update, (-1, one)), (update, (1, other)), ("COMMIT", ())]
+            transfer = [("BEGIN", ()), (update, (-1, payer)), (update, (1, payee)), ("COMMIT", ())]
             try:
                 for sql, parameters in self.rng.choice((read, read, write, transfer)):
                     await session.execute(sql, parameters)

@@ -1,4 +1,4 @@
-"""Hash-sharded keys on three real nodes: where ascending inserts go, and what ordered scans cost."""
+"""Measures on three real nodes how hash-sharded keys distribute ascending inserts, and how they slow ordered scans."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def applied(conn: txndb.Connection) -> Counter[tuple[int, int]]:
 
 
 def spread(conn: txndb.Connection, table: str) -> str:
-    """Return how 1,000 single inserts are divided among the table's ranges and their leaseholders."""
+    """Insert 1,000 rows one by one, and return the shares that went to the busiest range and the busiest node."""
     own = {
         row[0]
         for row in conn.execute(
@@ -71,7 +71,7 @@ def main() -> None:
             conn.execute(
                 f"ALTER TABLE plain SPLIT AT VALUES {', '.join(f'({n * ROWS // BUCKETS})' for n in range(BUCKETS))}"
             )
-            time.sleep(SETTLE_S)  # leases spread
+            time.sleep(SETTLE_S)  # wait for the leases to be rebalanced
             print(f"| | plain key, {BUCKETS} ranges | {BUCKETS} buckets |\n|---|---|---|")
             print(
                 f"| share of inserts at the busiest range / node | {' | '.join(spread(conn, t) for t in tables)} |"

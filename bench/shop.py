@@ -1,4 +1,4 @@
-"""A shop's skewed tables, and what ORMs and dashboards ask of them. Scale 1 has 100,000 users and 200,000 orders."""
+"""A shop's skewed tables with typical ORM and dashboard queries. Scale 1 has 100,000 users and 200,000 orders."""
 
 from __future__ import annotations
 
@@ -94,12 +94,12 @@ Row = tuple[object, ...]
 
 
 def skewed(rng: Random, count: int, power: int) -> int:
-    """Draw from 1 to `count`, small numbers more often."""
+    """Return a random number from 1 to `count`, favoring small numbers."""
     return 1 + int(count * rng.random() ** power)
 
 
-def moment(number: int, count: int) -> datetime:
-    """Spread the rows of a table over one year."""
+def row_timestamp(number: int, count: int) -> datetime:
+    """Return the timestamp of row `number`, such that `count` rows are spread evenly over one year."""
     return datetime(2025, 1, 1, tzinfo=UTC) + timedelta(seconds=number * 364.9 * 86400 // count)
 
 
@@ -107,7 +107,7 @@ def price(rng: Random, cents: int) -> str:
     return f"{rng.randint(100, cents) / 100:.2f}"
 
 
-def pieces(name: str, count: int, row: Callable[[Random, int], Row]) -> Iterator[bytes]:
+def csv_chunks(name: str, count: int, row: Callable[[Random, int], Row]) -> Iterator[bytes]:
     """Yield a table as CSV."""
     rng = Random(name)
     for first in range(1, count + 1, 5000):
@@ -135,7 +135,7 @@ def shop(scale: float) -> Suite:
             rng.randint(1, 500),
             status,
             price(rng, 90000),
-            moment(key, orders),
+            row_timestamp(key, orders),
         )
 
     def item(rng: Random, key: int) -> Row:
@@ -145,7 +145,7 @@ def shop(scale: float) -> Suite:
         kind = rng.choices(["view", "click", "buy", "refund"], [8000, 1800, 195, 5])[0]
         return (
             skewed(rng, users, 2),
-            moment(key, users),
+            row_timestamp(key, users),
             json.dumps({"kind": kind, "page": rng.randint(1, 300)}),
         )
 
@@ -154,7 +154,7 @@ def shop(scale: float) -> Suite:
 
     def table(name: str, count: int, row: Callable[[Random, int], Row], *columns: str) -> Table:
         declared = ", ".join(f"{column} NOT NULL" for column in columns)
-        return Table(name, f"id bigint PRIMARY KEY, {declared}", partial(pieces, name, count, row))
+        return Table(name, f"id bigint PRIMARY KEY, {declared}", partial(csv_chunks, name, count, row))
 
     money, time = "numeric(10, 2)", "timestamptz"
     of_orders = ("user_id bigint", "shop_id bigint", "courier_id bigint", "status text", f"total {money}")

@@ -13,7 +13,7 @@ class Table(NamedTuple):
 
 
 class Query(NamedTuple):
-    """A query whose rows have one right order."""
+    """A query whose result has a fully determined row order."""
 
     name: str
     text: str

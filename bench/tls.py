@@ -1,8 +1,8 @@
-"""What TLS costs: `python -m bench.tls [PAIRS] [--together]`, on Linux.
+"""Measures the overhead of TLS on Linux: `python -m bench.tls [PAIRS] [--together]`.
 
-A plain and a secured cluster of three nodes take the demo's transfers in turns; `--together` at the same time, so
-that whatever else a busy machine does hits both. Clusters are new for each pair, since it matters where leaders settle.
-Processor time is that of nodes and clients together.
+The demo's transfers run alternately on three nodes with TLS and on three without. With `--together` both clusters run
+at once, so that background load affects them equally. Each pair of runs uses new clusters, because the placement of
+leaders affects the result. Processor time includes both nodes and clients.
 """
 
 import asyncio
@@ -28,11 +28,13 @@ def processor_s(cluster: LocalCluster) -> float:
     stats = [
         Path(f"/proc/{node.info.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes
     ]
-    return time.process_time() + sum(int(one[11]) + int(one[12]) for one in stats) / os.sysconf("SC_CLK_TCK")
+    return time.process_time() + sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf(
+        "SC_CLK_TCK"
+    )
 
 
-def turn(secured: bool, start: Barrier) -> tuple[float, float]:
-    """Transfers a second, and milliseconds of processor time for each."""
+def measure(secured: bool, start: Barrier) -> tuple[float, float]:
+    """Run the demo on a new cluster. Return transfers per second, and processor milliseconds per transfer."""
     spent: list[float] = []
     with (
         tempfile.TemporaryDirectory() as home,
@@ -58,7 +60,7 @@ def main(pairs: int, together: bool) -> None:
         start = manager.Barrier(1 + together)
         for number in range(pairs):
             order = (plain, tls) if number % 2 else (tls, plain)
-            turns.append(dict(zip(order, pool.map(turn, order, (start, start)), strict=True)))
+            turns.append(dict(zip(order, pool.map(measure, order, (start, start)), strict=True)))
     for at, name in enumerate(("transfers/s", "processor ms/transfer")):
         rows = [(pair[plain][at], pair[tls][at], pair[tls][at] / pair[plain][at]) for pair in turns]
         for label, values in zip(("plain", "secured", "ratio"), zip(*rows, strict=True), strict=True):

@@ -32,7 +32,7 @@ INDEXES = (
     "lineitem (l_partkey, l_suppkey)",
     "lineitem (l_suppkey)",
 )
-"""The foreign keys that no primary key begins with."""
+"""Indexes for the foreign keys that are not a prefix of a primary key."""
 CHANGES = (
     "UPDATE lineitem SET l_quantity = l_quantity + 1 WHERE l_partkey % 100 < {percent}",
     "UPDATE orders SET o_totalprice = o_totalprice + 1 WHERE o_custkey % 100 < {percent}",
@@ -42,7 +42,7 @@ CHANGES = (
 )
 
 
-def pieces(duck: Any, name: str) -> Iterator[bytes]:
+def csv_chunks(duck: Any, name: str) -> Iterator[bytes]:
     """Yield a table as CSV."""
     with tempfile.NamedTemporaryFile(suffix=".csv") as file:
         duck.execute(
@@ -66,7 +66,7 @@ def tpch(scale: float) -> Suite:
         columns = ", ".join(
             f"{row[0]} {row[1]} NOT NULL" for row in duck.execute(f"DESCRIBE {name}").fetchall()
         )
-        tables.append(Table(name, f"{columns}, PRIMARY KEY ({key})", partial(pieces, duck, name)))
-    found = duck.execute("SELECT query_nr, query FROM tpch_queries() ORDER BY 1").fetchall()
-    queries = [Query(f"Q{number}", text) for number, text in found]
+        tables.append(Table(name, f"{columns}, PRIMARY KEY ({key})", partial(csv_chunks, duck, name)))
+    rows = duck.execute("SELECT query_nr, query FROM tpch_queries() ORDER BY 1").fetchall()
+    queries = [Query(f"Q{number}", text) for number, text in rows]
     return Suite(tables, [f"CREATE INDEX ON {index}" for index in INDEXES], queries, CHANGES)

@@ -28,9 +28,9 @@ class Workload(NamedTuple):
     builtin: str = ""
     sysbench: str = ""
     split: bool = False
-    """Whether it runs after `SPLIT`."""
+    """Whether `SPLIT` must run before the workload."""
     isolation: str = ""
-    """The isolation level of both systems. By default each has its own."""
+    """The isolation level for both systems. If empty, each system uses its default."""
 
 
 def add(amount: int, aid: str) -> str:
@@ -108,8 +108,8 @@ def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> 
             pgbench += ["-b", workload.builtin] if workload.builtin else ["-f", script.name]
             commands = [[*pgbench, "-T", str(seconds), "-c", str(share), url] for url, share in shares]
         running = [start(command, workload.isolation) for command in commands]
-        found = [re.findall(pattern, finish(process))[0] for process in running]
-    return Outcome(sum(int(count) for count, _ in found), sum(float(rate) for _, rate in found))
+        totals = [re.findall(pattern, finish(process))[0] for process in running]
+    return Outcome(sum(int(count) for count, _ in totals), sum(float(rate) for _, rate in totals))
 
 
 def start(command: list[str], isolation: str = "") -> subprocess.Popen[str]:
@@ -128,7 +128,9 @@ def finish(process: subprocess.Popen[str]) -> str:
 
 
 def processor_ms(pids: Sequence[int]) -> float:
-    """Return the time that the threads of these processes have run. Clock ticks would be too coarse."""
+    """Return the total processor time of these processes. It comes from schedstat, because clock ticks are too
+    coarse.
+    """
     files = [path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat")]
     return sum(int(path.read_text().split()[0]) for path in files) / 1e6
 

@@ -54,7 +54,7 @@ def measure(
 
 
 def main() -> None:
-    """Parse the options, measure, print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=100_000)
     parser.add_argument("--dimensions", type=int, default=128)
