@@ -11,7 +11,7 @@ from txndb.errors import TxndbError
 from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES
-from txndb.sql.backup.protected_timestamps import read_holds
+from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.sql.commands import concurrent_index
 from txndb.sql.jobs import claims, records
 from txndb.versions import Since
@@ -117,7 +117,7 @@ def test_a_backup_resumes_on_another_node_after_its_versions_would_have_been_col
     world.wait(8)
     world.at(1, f"RESUME JOB {job_id}")
     assert outcome(world, job_id) == ("failed" if canaries else "succeeded", 2)
-    assert not any(hold.job_id for hold in world.run(read_holds(world.node(1))))
+    assert not any(protected.job_id for protected in world.run(read_protected_timestamps(world.node(1))))
     if not canaries:
         resumed = sorted(name for name in files(world) if name.endswith("-2.data"))
         assert int(resumed[0][-13:-7]) >= len(written) - 1 > 2

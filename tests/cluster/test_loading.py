@@ -11,7 +11,7 @@ import pytest
 from tests.cluster.leaseworld import LeaseWorld, leased
 from txndb.errors import TxndbError
 from txndb.limits import EXPORTED_SNAPSHOTS_MAX
-from txndb.sql.backup.protected_timestamps import read_holds
+from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.tools.localcluster import LocalCluster
 from txndb.versions import Since
 
@@ -63,7 +63,7 @@ def test_a_shared_snapshot_outlives_the_versions_that_are_usually_kept() -> None
     assert world.execute(importer, "TABLE t") == [(1, 10)]
     world.execute(importer, "COMMIT")
     world.wait(ttl_s)
-    assert world.run(read_holds(world.node(1))) == []
+    assert world.run(read_protected_timestamps(world.node(1))) == []
 
 
 def test_deleting_a_parent_without_checks_still_conflicts_with_a_new_child() -> None:

@@ -32,7 +32,11 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
-from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps, read_holds
+from txndb.sql.backup.protected_timestamps import (
+    ProtectedTimestamp,
+    ProtectedTimestamps,
+    read_protected_timestamps,
+)
 from txndb.sql.ddl.garbage import RetiredSpan, read_retired
 from txndb.versions import Since
 
@@ -59,9 +63,9 @@ class GarbageCollector:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._running = False
-        self._holds: list[ProtectedTimestamp] | None = None
-        self._holds_read_us = 0
-        """The wall time just before `_holds` was read. It says nothing about timestamps that were protected later."""
+        self._protected_timestamps: list[ProtectedTimestamp] | None = None
+        self._protected_timestamps_read_us = 0
+        """The wall time just before `_protected_timestamps` was read. Timestamps protected later are not in it."""
         self._protected: int | None = 0
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
@@ -82,8 +86,8 @@ class GarbageCollector:
             await self._protect_snapshots()
             if not list(self._node.store.leaders()):
                 return
-            self._holds_read_us = self._node.env.time.wall_us()
-            self._holds = await self._read_holds()
+            self._protected_timestamps_read_us = self._node.env.time.wall_us()
+            self._protected_timestamps = await self._read_protected_timestamps()
             retired = await self._read_retired()
             for replica in list(self._node.store.leaders()):
                 for span in retired:
@@ -113,11 +117,15 @@ class GarbageCollector:
                 await own.release(0, (oldest or cutoff) - 1)
                 self._protected = oldest
 
-    async def _read_holds(self) -> list[ProtectedTimestamp] | None:
+    async def _read_protected_timestamps(self) -> list[ProtectedTimestamp] | None:
         """Read the protected timestamps, or return None if they cannot be read now."""
         try:
             async with asyncio.timeout(HOLDS_S):
-                return await read_holds(self._node) if self._node.version_in_use >= Since.BACKUPS else []
+                return (
+                    await read_protected_timestamps(self._node)
+                    if self._node.version_in_use >= Since.BACKUPS
+                    else []
+                )
         except (TxndbError, TimeoutError):
             return None
 
@@ -156,19 +164,30 @@ class GarbageCollector:
         """Return the GC threshold. Versions that a job reads stay, and those kept for the next incremental backup stay
         up to a limit. While the protected timestamps are unknown, all versions stay that they could protect."""
         limits = self._node.limits
-        now_us = min(now_us, self._holds_read_us)
+        now_us = min(now_us, self._protected_timestamps_read_us)
         ttl_threshold, backup_threshold = (
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
         )
-        if self._holds is None:
+        if self._protected_timestamps is None:
             return (
                 Timestamp(0)
                 if self._node.version_in_use >= Since.JOBS
                 else min(ttl_threshold, backup_threshold)
             )
-        holds = (hold for hold in self._holds if hold.job_id or hold.at >= backup_threshold)
+        in_force = (
+            protected
+            for protected in self._protected_timestamps
+            if protected.job_id or protected.at >= backup_threshold
+        )
         return min(
-            [ttl_threshold, *(hold.at for hold in holds if hold.covers(descriptor.start, descriptor.end))]
+            [
+                ttl_threshold,
+                *(
+                    protected.at
+                    for protected in in_force
+                    if protected.covers(descriptor.start, descriptor.end)
+                ),
+            ]
         )
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:

@@ -29,7 +29,7 @@ from txndb.ranges.command import ThawCommand
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
-from txndb.sql.backup.protected_timestamps import read_holds
+from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.txn.recovery import gather
 
 SUBJECT: Final = "neighbours"
@@ -160,10 +160,11 @@ class MergeQueue:
             return False
         if left.bytes + right.bytes >= node.policy.zone_at(right_range.start).range_max_bytes // 2:
             return False
-        holds = await read_holds(node)
+        protected_timestamps = await read_protected_timestamps(node)
         return all(
-            hold.covers(left_range.start, left_range.end) == hold.covers(right_range.start, right_range.end)
-            for hold in holds
+            protected.covers(left_range.start, left_range.end)
+            == protected.covers(right_range.start, right_range.end)
+            for protected in protected_timestamps
         )
 
     async def _align_replicas(self, holder: Leaseholder, left: RangeDescriptor) -> bool:

@@ -38,11 +38,11 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
 _decode: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
-def job_hold_key(job_id: int) -> bytes:
+def job_protected_timestamp_key(job_id: int) -> bytes:
     return HOLDS + b"job" + job_id.to_bytes(8, "big")
 
 
-async def read_holds(kv: KV) -> list[ProtectedTimestamp]:
+async def read_protected_timestamps(kv: KV) -> list[ProtectedTimestamp]:
     """Read the protected timestamps of all backup locations and jobs."""
     return [
         _decode(value) async for page in kv.snapshot().scan(HOLDS, prefix_end(HOLDS)) for _, value in page
@@ -56,9 +56,9 @@ class ProtectedTimestamps:
         self._kv = kv
         self._prefix = HOLDS + hashlib.sha256(address.encode()).digest()[:_ADDRESS_BYTES]
 
-    async def add(self, hold: ProtectedTimestamp) -> None:
+    async def add(self, protected: ProtectedTimestamp) -> None:
         async def write(txn: Txn) -> None:
-            txn.put(self._prefix + hold.at.to_bytes(8, "big"), msgspec.msgpack.encode(hold))
+            txn.put(self._prefix + protected.at.to_bytes(8, "big"), msgspec.msgpack.encode(protected))
             await txn.commit()
 
         await run(self._kv, write)
@@ -69,9 +69,9 @@ class ProtectedTimestamps:
         async def delete(txn: Txn) -> None:
             async for page in txn.scan(HOLDS, prefix_end(HOLDS)):
                 for key, value in page:
-                    hold = _decode(value)
-                    is_own = key.startswith(self._prefix) and first <= hold.at <= last
-                    if is_own or (hold.at < expired and not hold.job_id):
+                    protected = _decode(value)
+                    is_own = key.startswith(self._prefix) and first <= protected.at <= last
+                    if is_own or (protected.at < expired and not protected.job_id):
                         txn.delete(key)
             await txn.commit()
 

@@ -29,14 +29,14 @@ class RelationPrivileges:
         self.columns: dict[str, set[int]] = {}
         """The column positions for each privilege. With an empty set, the privilege on any one column is enough."""
 
-    def add(self, right: str, positions: Iterable[int] = ()) -> None:
-        self.columns.setdefault(right, set()).update(positions)
+    def add(self, privilege: str, positions: Iterable[int] = ()) -> None:
+        self.columns.setdefault(privilege, set()).update(positions)
 
     def check_all(self) -> None:
-        for right, positions in self.columns.items():
+        for privilege, positions in self.columns.items():
             if isinstance(self.relation, SequenceDesc):
-                self.acl_checker.must_have(self.relation, right)
-            elif not self.acl_checker.has_columns(self.relation, right, positions):
+                self.acl_checker.must_have(self.relation, privilege)
+            elif not self.acl_checker.has_columns(self.relation, privilege, positions):
                 raise denied(self.relation)
 
 

@@ -283,7 +283,7 @@ class CatalogContext(msgspec.Struct, eq=False):
         """Check a privilege that is needed for every row. The result is cached per catalog."""
         if self.info.role_id == ROOT_ROLE_ID:
             return
-        key = ("right", self.info.role_id, self.info.database_id, found.id, any_of)
+        key = ("privilege", self.info.role_id, self.info.database_id, found.id, any_of)
         kept: Any = self.catalog.derived.get(key)
         if kept is None:
             noted: set[LookupKey] = set()

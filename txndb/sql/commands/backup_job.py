@@ -16,7 +16,11 @@ from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbErro
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Index, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
-from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps, job_hold_key
+from txndb.sql.backup.protected_timestamps import (
+    ProtectedTimestamp,
+    ProtectedTimestamps,
+    job_protected_timestamp_key,
+)
 from txndb.sql.backup.retention import delete_expired
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
@@ -52,8 +56,8 @@ class BackupPlan(msgspec.Struct):
     """The tables that are not copied, and so need no protection from garbage collection."""
 
     def protect(self, txn: Txn, job_id: int) -> None:
-        hold = ProtectedTimestamp(Timestamp(self.manifest.since), self.spared, job_id)
-        txn.put(job_hold_key(job_id), msgspec.msgpack.encode(hold))
+        protected = ProtectedTimestamp(Timestamp(self.manifest.since), self.spared, job_id)
+        txn.put(job_protected_timestamp_key(job_id), msgspec.msgpack.encode(protected))
 
 
 class BackupDetails(LocationDetails, kw_only=True):
@@ -200,8 +204,8 @@ async def _plan_scheduled(
     if may_be_incremental and schedule and last and await archive.is_restorable(last):
         full_us, last_us = (physical_us(Timestamp(one.at)) for one in ((await archive.chain(last))[0], last))
         limits = services.kv.limits
-        is_held = last_us > now_us - max(limits.backup_hold_us, limits.versions_us)
-        details.is_incremental = is_held and not schedule.needs_full(full_us, now_us)
+        is_protected = last_us > now_us - max(limits.backup_hold_us, limits.versions_us)
+        details.is_incremental = is_protected and not schedule.needs_full(full_us, now_us)
     plan = details.plan = await _make_plan(services, archive, details, last)
     plan.manifest.schedule = claim.record.schedule_id
 
@@ -252,28 +256,30 @@ class _BackupRun:
         self._no_hold = details.no_hold
         self._claim = claim
         self._saves_checkpoints = True
-        self._holds = ProtectedTimestamps(session.services.kv, archive.location.address)
+        self._protected_timestamps = ProtectedTimestamps(session.services.kv, archive.location.address)
 
     async def run(self) -> Manifest:
         services = self._session.services
         backup = self._plan.manifest
         claim = self._claim
         at = Timestamp(backup.at)
-        hold = ProtectedTimestamp(at, self._plan.spared)
+        protected = ProtectedTimestamp(at, self._plan.spared)
         writer = BackupWriter(self._archive, backup, claim.run if claim else 1, services.random_bytes)
         copy = BackupCopy(services.kv, self._archive, backup, writer, self._save)
         if claim is None:
-            await self._unless_disk_full(self._holds.add(hold))
+            await self._unless_disk_full(self._protected_timestamps.add(protected))
         try:
             saved = await claim.read_checkpoints(BackupCheckpoint) if claim else []
             await self._copy(copy, saved)
             await self._archive.chain(backup)  # its base may have been deleted meanwhile
             if claim is not None and not self._no_hold:  # the job's own protected timestamp ends with it
-                await self._unless_disk_full(self._holds.add(hold))
+                await self._unless_disk_full(self._protected_timestamps.add(protected))
             await writer.write_manifest()
         except (TxndbError, asyncio.CancelledError):
             if claim is None:
-                services.host.spawn(self._release(at, at), "hold of a failed backup")
+                services.host.spawn(
+                    self._release(at, at), "releasing the protected timestamp of a failed backup"
+                )
             raise
         if not backup.schedule:
             self._session.guard.defer_interrupts()
@@ -308,4 +314,4 @@ class _BackupRun:
 
     async def _release(self, first: int, last: int, expired: int = 0) -> None:
         with suppress(TxndbError):  # they also expire on their own
-            await self._holds.release(first, last, expired=expired)
+            await self._protected_timestamps.release(first, last, expired=expired)

@@ -21,7 +21,7 @@ import msgspec
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.ids import Timestamp
-from txndb.sql.backup.protected_timestamps import job_hold_key
+from txndb.sql.backup.protected_timestamps import job_protected_timestamp_key
 from txndb.sql.catalog.store import JOBS, garbage_key, take_block
 from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, ReadView, Txn
@@ -200,7 +200,7 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
                 mark_garbage(txn, msgspec.msgpack.decode(row, type=list[tuple[int, int]]))
             txn.delete(key)
     if record.type is JobType.BACKUP:
-        txn.delete(job_hold_key(record.id))
+        txn.delete(job_protected_timestamp_key(record.id))
     txn.delete(id_key(ACTIVE_JOBS, record.id))
     record.status = status
     record.error = error

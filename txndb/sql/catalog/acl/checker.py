@@ -165,11 +165,11 @@ class AclChecker:
         if not self.has(found, any_of):
             raise denied(found)
 
-    def has_columns(self, found: TableDesc | ViewDesc, right: str, positions: Collection[int]) -> bool:
+    def has_columns(self, found: TableDesc | ViewDesc, privilege: str, positions: Collection[int]) -> bool:
         """Return whether the role has a privilege on all of these columns, or on any column if none are given."""
-        if self.has(found, right):
+        if self.has(found, privilege):
             return True
-        allowed = {column.position for column in found.columns if right in self.given(column.acl)}
+        allowed = {column.position for column in found.columns if privilege in self.given(column.acl)}
         return bool(allowed) and allowed.issuperset(positions)
 
     def may_see(self, table: TableDesc, positions: Collection[int]) -> bool:
