@@ -19,7 +19,7 @@ from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 from txndb.sql.catalog.activity import ClusterActivity, RowLocks
 from txndb.sql.session.registry import Sessions
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 
 T = TypeVar("T")
 METHOD: Final = "sessions"

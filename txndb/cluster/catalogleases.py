@@ -62,7 +62,7 @@ from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, log_changes, raise_version
 from txndb.txn.api import Lock, ReadView, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.run import run
 from txndb.versions import Since
 

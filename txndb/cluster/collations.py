@@ -17,7 +17,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types import icu
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.versions import Since
 
 ROUND_US: Final = 3_000_000

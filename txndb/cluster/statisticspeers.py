@@ -11,7 +11,7 @@ from txndb.sql.catalog.activity import StatementFilter, StatementReport
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.statistics.refresh import Refresher
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.versions import Since
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ import msgspec
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.role import NodeRole
 from txndb.errors import TxndbError, UnavailableError
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.tracing import Span
 
 METHOD: Final = "trace"

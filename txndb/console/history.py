@@ -23,7 +23,7 @@ from txndb.cluster.node import Node
 from txndb.console.peers import reachable
 from txndb.ids import NodeId
 from txndb.sql.session.statement_stats import BOUNDS_US
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 
 Metrics = Callable[[], dict[str, float]]
 SAMPLE_US: Final = 5_000_000

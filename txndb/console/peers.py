@@ -14,7 +14,7 @@ from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.wire.messages import Member
 from txndb.console.markup import Html, tag
 from txndb.ids import NodeId
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.versions import Since
 
 T = TypeVar("T")

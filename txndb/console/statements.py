@@ -24,7 +24,7 @@ from txndb.sql.plan.physical import Plan
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.statement_stats import TRACES_MAX
 from txndb.sql.types import DEFAULT_CONTEXT
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.tracing import StatementTrace
 
 _COUNTS: Final = "console statements"

@@ -9,7 +9,7 @@ from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.node import Node
 from txndb.ids import NodeId
 from txndb.server.pg.listener import PgServer
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 
 T = TypeVar("T")
 _CANCEL: Final = "cancel request"

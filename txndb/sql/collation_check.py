@@ -26,7 +26,7 @@ from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.sql.session.block import Block
 from txndb.sql.session.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.versions import Since
 
 SAMPLE_WAIT_S: Final = 5.0

@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 
 from txndb.ids import Timestamp
 from txndb.limits import NodeLimits
+from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
 from txndb.versions import Since

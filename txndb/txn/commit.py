@@ -34,7 +34,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn import recovery
 from txndb.txn.finishing import Unfinished
 from txndb.txn.gateway import Attempt, Gateway, must_be_bounded
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.routing import Transmissions, raise_refusal, raise_refused
 from txndb.versions import Since
 

@@ -54,9 +54,9 @@ from txndb.txn import optimistic_scan
 from txndb.txn.api import Claim, KeyValue, Lock, LockMark, ScanOptions, Span, SpanBatch, Validity
 from txndb.txn.commit import Commit, key_exists
 from txndb.txn.gateway import Gateway, must_be_bounded
+from txndb.txn.gather import gather
 from txndb.txn.multispan import MultiSpanScan, one_by_one
 from txndb.txn.readahead import read_ahead
-from txndb.txn.recovery import gather
 from txndb.txn.refilter import is_expression_error, refiltered
 from txndb.txn.routing import Sender
 from txndb.txn.unlocking import Locks, pop_after, spans_to_release

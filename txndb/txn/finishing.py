@@ -19,7 +19,8 @@ from typing import Any, Final
 from txndb.errors import TxndbError, UnavailableError
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
-from txndb.txn.recovery import SpanPair, flatten, gather
+from txndb.txn.gather import gather
+from txndb.txn.recovery import SpanPair, flatten
 from txndb.txn.routing import Sender
 
 FORGET_AFTER_S: Final = 0.1

@@ -14,7 +14,7 @@ from txndb.errors import TxndbError
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import KeyValue, ScanOptions, Span, SpanBatch
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.refilter import is_expression_error
 from txndb.txn.routing import Sender
 

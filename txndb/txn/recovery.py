@@ -7,30 +7,18 @@ walk goes on until the intervals cover every span.
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from itertools import chain
-from typing import Any
 
 from txndb.errors import UnavailableError
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
+from txndb.txn.gather import gather
 from txndb.txn.routing import Sender
 
 SpanPair = tuple[bytes, bytes]
 """(first key, last key) written at one participant, both included."""
-
-
-async def gather(work: list[Coroutine[Any, Any, Any]]) -> list[Any]:
-    """Run in parallel, wait for all, then raise the first error in order; one alone needs no task."""
-    if len(work) == 1:
-        return [await work[0]]
-    results = await asyncio.gather(*work, return_exceptions=True)
-    for result in results:
-        if isinstance(result, BaseException):
-            raise result
-    return results
 
 
 def flatten(spans: list[SpanPair]) -> list[bytes]:

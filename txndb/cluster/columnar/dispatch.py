@@ -36,7 +36,7 @@ from txndb.sql.catalog.columnar import (
     Summaries,
 )
 from txndb.sql.session.services import SqlServices
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.versions import Since
 
 _TASK: Final = "columnar task"

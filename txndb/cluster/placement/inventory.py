@@ -11,7 +11,7 @@ from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.routing import RangeCache
 
 SUBJECT: Final = "inventory"

@@ -30,7 +30,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 
 SUBJECT: Final = "neighbours"
 POLL_S: Final = 0.02

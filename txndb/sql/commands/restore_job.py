@@ -40,7 +40,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.types.representations import NAME_BYTES_MAX
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.run import run
 
 

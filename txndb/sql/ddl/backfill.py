@@ -42,7 +42,7 @@ from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check
 from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, ReadView, Txn
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.run import run
 
 BUFFERED_ROWS_MAX = 2000

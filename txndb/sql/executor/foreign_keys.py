@@ -25,7 +25,6 @@ import msgspec
 
 from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, LockTimeoutError, SqlError, sql_error
-from txndb.ranges.lockitems import existence_key_of
 from txndb.sql import types
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import (
@@ -56,7 +55,7 @@ from txndb.sql.plan.physical import DeletePlan, UpdatePlan
 from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock, Txn
+from txndb.txn.api import Lock, Txn, existence_key_of
 
 KEYS_AT_ONCE: Final = 2048
 FILTERED_KEYS_MAX: Final = 1024

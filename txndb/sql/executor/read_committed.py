@@ -13,11 +13,10 @@ from typing import Any, Final
 
 from txndb.errors import InternalError
 from txndb.ids import Timestamp
-from txndb.ranges.lockitems import existence_key_of
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
-from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn
+from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.versions import Since
 
 KeysOf = Callable[[Rows], list[bytes]]

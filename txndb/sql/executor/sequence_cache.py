@@ -27,7 +27,7 @@ from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, Txn
-from txndb.txn.recovery import gather
+from txndb.txn.gather import gather
 from txndb.txn.run import run
 from txndb.versions import Since
 

@@ -22,7 +22,6 @@ from typing import Any
 
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
-from txndb.ranges.lockitems import existence_key_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
@@ -32,7 +31,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
 from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock, ReadView, Txn
+from txndb.txn.api import Lock, ReadView, Txn, existence_key_of
 
 Write = tuple[bytes, bytes]
 

@@ -17,7 +17,6 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from txndb.errors import InternalError, LockTimeoutError
-from txndb.ranges.lockitems import existence_key_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
@@ -27,7 +26,7 @@ from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.plan.physical import IndexScan
-from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn
+from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.multispan import one_by_one
 
 ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]

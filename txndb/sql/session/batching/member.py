@@ -12,7 +12,6 @@ from types import coroutine
 from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError
-from txndb.ranges.lockitems import existence_key_of
 from txndb.sql.bridge import CannotWaitError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.leases import Age
@@ -21,7 +20,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.source import Source
-from txndb.txn.api import Lock, LockMark
+from txndb.txn.api import Lock, LockMark, existence_key_of
 
 KEYS_MAX: Final = 128
 WRITE_BYTES_MAX: Final = 64 * 1024

@@ -1,0 +1,18 @@
+"""Runs coroutines concurrently, and leaves none of them running when one fails."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any
+
+
+async def gather(work: list[Coroutine[Any, Any, Any]]) -> list[Any]:
+    """Wait for all coroutines, and then raise the first error in their order. A single coroutine needs no task."""
+    if len(work) == 1:
+        return [await work[0]]
+    results = await asyncio.gather(*work, return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return results
