@@ -18,7 +18,7 @@ from transactions import processor_ms
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-from tests.postgres import POSTGRES_BIN, temporary_postgres
+from tests.support.postgres.server import POSTGRES_BIN, temporary_postgres
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 SIZES = (100, 5000)

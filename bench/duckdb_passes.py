@@ -22,7 +22,7 @@ import txndb
 from txndb.storage.duck import OPTIMIZER_PASSES, Statement
 
 sys.path.append(str(Path(__file__).parents[1]))
-from tests.duckdb_probe import DuckProbe, probing
+from tests.support.sql.duckdb_probe import DuckProbe, probing
 
 ROUNDS = 5
 QUERY_S_MAX = 0.5

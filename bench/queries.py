@@ -23,7 +23,7 @@ from transactions import processor_ms
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 sys.path.append(str(Path(__file__).parents[1]))
-from tests.postgres import temporary_postgres
+from tests.support.postgres.server import temporary_postgres
 
 SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
 """Each suite with its default scale."""

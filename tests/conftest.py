@@ -10,8 +10,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
-from tests.postgres import POSTGRES_BIN, temporary_postgres
-from txndb.testing.cluster import free_port as free_port
+from tests.support.postgres.server import POSTGRES_BIN, temporary_postgres
 
 
 def pytest_configure() -> None:
@@ -44,7 +43,7 @@ def older_objects_are_frozen() -> None:
 def no_world_is_left() -> Iterator[None]:
     """Simulated clusters end with the test that made them, and the rules that they were without are back."""
     yield
-    worlds = sys.modules.get("tests.cluster.leaseworld")
+    worlds = sys.modules.get("tests.support.cluster.lease_world")
     if worlds is not None:
         worlds.dispose_worlds()
 

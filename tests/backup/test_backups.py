@@ -4,26 +4,9 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
+from tests.support.backup.databases import code, rows
+from tests.support.backup.databases import one as one
 from txndb.shell.cli import main
-
-
-@pytest.fixture
-def one():
-    with txndb.connect(":memory:", autocommit=True) as conn:
-        yield conn
-
-
-other = one
-
-
-def rows(conn, sql):
-    return conn.execute(sql).fetchall()
-
-
-def code(conn, sql):
-    with pytest.raises(txndb.Error) as raised:
-        conn.execute(sql)
-    return raised.value.sqlstate
 
 
 def test_every_moment_that_is_covered(one, other, tmp_path):

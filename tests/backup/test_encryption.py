@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
-from tests.backup.test_backups import code, one, other, rows  # noqa: F401
+from tests.support.backup.databases import code, one, other, rows  # noqa: F401
 from txndb.shell.cli import main
 from txndb.sql.session.redaction import fingerprint, for_log
 

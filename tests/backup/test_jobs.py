@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
-from tests.cluster.test_full_disk import leave
+from tests.support.backup.jobs import KEY, files, outcome, until
+from tests.support.cluster.disk_space import leave
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import TABLES, prefix_end
 from txndb.errors import TxndbError
 from txndb.limits import LOG_ROOM_BYTES_MIN
@@ -16,7 +17,6 @@ from txndb.sql.commands import concurrent_index
 from txndb.sql.jobs import claims, records
 from txndb.versions import Since
 
-KEY = f"encryption_key = '{'ab' * 32}'"
 ROWS = 60
 BACKUP_BYTES = 4000
 VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass"
@@ -47,13 +47,6 @@ def with_chain(world):
     return world
 
 
-def until(world, is_reached):
-    limit_us = world.loop.now_us + 30_000_000
-    while not is_reached():
-        assert world.loop.now_us < limit_us
-        world.loop.run_until_us(world.loop.now_us + 200)
-
-
 def halfway(world, sql, fraction=0.3):
     """Start a statement at node 2, and return its connection, its task and its job's id once part of it is done."""
     connection, services = world.connect(2), world.node(2).sql.services
@@ -73,12 +66,6 @@ def halfway(world, sql, fraction=0.3):
     return connection, task, next(iter(services.jobs.claims))
 
 
-def outcome(world, job_id, node=1):
-    """Wait for a job, and return its status and its number of runs."""
-    (row,) = world.at(node, f"SHOW JOB WHEN COMPLETE {job_id}")
-    return row[4], row[13]
-
-
 def code(world, *statements, node=1):
     with pytest.raises(TxndbError) as caught:
         world.at(node, *statements)
@@ -87,10 +74,6 @@ def code(world, *statements, node=1):
 
 def values(world):
     return world.at(1, "SELECT v, count(*) FROM t GROUP BY v")
-
-
-def files(world, address="b"):
-    return world.hosts[0].shared.buckets[address].files
 
 
 def recorded_reads(monkeypatch):

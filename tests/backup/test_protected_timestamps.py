@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.leaseworld import dispose_worlds, leased
+from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.errors import SqlError
 
 

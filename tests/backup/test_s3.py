@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 import txndb
-from tests.sql.dump.test_round_trip import SCRIPT, definitions, restored, rows
+from tests.support.sql.dumps import SCRIPT, definitions, restored, rows
 from txndb.errors import SqlError
 from txndb.limits import NodeLimits
 from txndb.server.disk import s3

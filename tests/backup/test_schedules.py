@@ -4,9 +4,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.backup.test_backups import code, one, other, rows  # noqa: F401
-from tests.backup.test_jobs import KEY, files, outcome, until
-from tests.cluster.leaseworld import dispose_worlds, leased
+from tests.support.backup.databases import code, one, other, rows  # noqa: F401
+from tests.support.backup.jobs import KEY, files, outcome, until
+from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.sql.backup.archive import BackupTarget, Manifest
 from txndb.sql.backup.retention import expired_backups
 from txndb.sql.jobs import schedules

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.fuzz.budget import budget
+from tests.support.fuzz.budget import budget
 from txndb.checkers.calls import HistoryError
 from txndb.checkers.models import MODELS, judge
 from txndb.checkers.reader import read_history

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.checkers import atomic
+from tests.support.checkers import atomic
 from txndb.checkers import counter, kv, linearizability, multiregister, mutex, sets
 from txndb.checkers.calls import frozen_calls
 from txndb.checkers.history import Call, Op, pair

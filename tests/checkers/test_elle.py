@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.checkers.elle_histories import Mops, concurrent, one_after_another
+from tests.support.checkers.elle_histories import Mops, concurrent, one_after_another
 from txndb.checkers.elle import check_append, check_rw, plot
 from txndb.checkers.elle.judge import build
 from txndb.checkers.elle.levels import BELOW, canonical, holding

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.checkers.elle_histories import Mops, asked, record
-from tests.fuzz.budget import seeds
+from tests.support.checkers.elle_histories import Mops, asked, record
+from tests.support.fuzz.budget import seeds
 from txndb.checkers.elle import check_append, check_rw
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Verdict

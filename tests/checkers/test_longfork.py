@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.checkers.elle_histories import concurrent
+from tests.support.checkers.elle_histories import concurrent
 from txndb import limits
 from txndb.checkers import longfork
 from txndb.checkers.history import Op

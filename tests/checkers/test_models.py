@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.checkers.scripts import script
+from tests.support.checkers.short_histories import script
 from txndb.checkers.calls import HistoryError
 from txndb.checkers.models import ALIASES, MODELS, Options, judge
 

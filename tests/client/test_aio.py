@@ -3,25 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import functools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
 import txndb.client as blocking
-from tests.client.test_failover import kill, lost_when_it_hangs, url_of
-from tests.conftest import free_port
-from tests.pgwire.serving import Serving, serving
+from tests.support.client.event_loop import on_a_loop
+from tests.support.client.failover import kill, lost_when_it_hangs, url_of
+from tests.support.pgwire.serving import Serving, serving
 from txndb import aio
-
-
-def on_a_loop(test: Callable[..., Any]) -> Callable[..., None]:
-    @functools.wraps(test)
-    def run(**fixtures: Any) -> None:
-        asyncio.run(test(**fixtures))
-
-    return run
+from txndb.testing.cluster import free_port
 
 
 async def value(conn: aio.Connection, sql: str, *parameters: object) -> Any:

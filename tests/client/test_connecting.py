@@ -13,13 +13,13 @@ import psycopg
 import pytest
 
 import txndb.client as driver
-from tests.client.conftest import Connect
-from tests.client.test_failover import kill, url_of
-from tests.conftest import free_port
-from tests.pgwire.serving import serving
+from tests.support.client.failover import kill, url_of
+from tests.support.client.fixtures import Connect
+from tests.support.pgwire.serving import serving
 from txndb.client.dial import dialer_for
 from txndb.client.keywords import KEYWORDS
 from txndb.client.target import parse_target
+from txndb.testing.cluster import free_port
 
 
 def test_a_vanished_peer_is_noticed_and_a_slow_one_is_not() -> None:

@@ -9,7 +9,7 @@ from decimal import Decimal
 import pytest
 
 import txndb
-from tests.client.conftest import Connect
+from tests.support.client.fixtures import Connect
 
 QUERY = """SELECT v.* FROM generate_series(1, 2) n LEFT JOIN (SELECT 9007199254740993 AS a, 0.10::numeric(5,2) AS a,
     0.001 AS b, timestamptz '2026-01-01 01:00+01', interval '1 mon 2 s', ARRAY[[1, NULL]], jsonb '[1]') v

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import txndb.client as driver
-from tests.client.conftest import Connect
+from tests.support.client.fixtures import Connect
 
 CREATE = "CREATE TABLE booze (name varchar(20))"
 SAMPLES = ("Carlton Cold", "Carlton Draft", "Mountain Goat", "Redback", "Victoria Bitter", "XXXX")

@@ -6,44 +6,21 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
 
 import pytest
 
 import txndb.client as driver
-from tests.conftest import free_port
-from tests.pgwire.serving import Serving, serving
+from tests.support.client.failover import kill, lost_when_it_hangs, url_of
+from tests.support.pgwire.serving import Serving, serving
 from txndb.client.protocol_session import _has_commit
 from txndb.errors import RetryError
+from txndb.testing.cluster import free_port
 
 
 @pytest.fixture
 def servers() -> Iterator[tuple[Serving, Serving]]:
     with serving() as one, serving() as two:
         yield one, two
-
-
-def url_of(*ports: int) -> str:
-    hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
-    return f"txndb://root@{hosts}/defaultdb"
-
-
-def kill(server: Serving) -> None:
-    server.call(server.server.close)
-
-
-@contextmanager
-def lost_when_it_hangs(server: Serving) -> Iterator[None]:
-    """The server dies when its first session hangs on what it was told to."""
-
-    def lose() -> None:
-        server.call(lambda: server.sessions[0].hanging.wait())
-        kill(server)
-
-    thread = threading.Thread(target=lose)
-    thread.start()
-    yield
-    thread.join()
 
 
 def test_the_first_host_that_answers_is_taken(servers: tuple[Serving, Serving]) -> None:

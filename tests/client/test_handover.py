@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 import txndb
-from tests.client.conftest import Connect
+from tests.support.client.fixtures import Connect
 from txndb import aio
 from txndb.client import Connection, Cursor, handover
 from txndb.sql.executor.operators.columnar import ArrowRows

@@ -14,7 +14,7 @@ from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 
-from tests.client.test_aio import on_a_loop
+from tests.support.client.event_loop import on_a_loop
 from txndb.client.protocol_session import read_arguments
 from txndb.sqlalchemy import run_transaction, run_transaction_async
 from txndb.sqlalchemy.urls import arguments_of

@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 
 import txndb.client as driver
-from tests.client.conftest import Connect
+from tests.support.client.fixtures import Connect
 from txndb import limits
 from txndb.client.placeholders import arrange, convert
 from txndb.client.target import parse_target

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from tests.pgwire.serving import Serving, serving
+from tests.support.pgwire.serving import Serving, serving
 from txndb import aio, silence
 from txndb.client import OperationalError, connect
 from txndb.client.waiting import finish

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import OverloadedError, TxndbError
 from txndb.sim.overload import slow_processor
 

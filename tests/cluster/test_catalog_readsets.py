@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.leaseworld import LEASE_US, LeaseWorld, leased
+from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster import catalogleases
 from txndb.cluster.catalogleases import ChangeNotice, LeaseRow, _encode
 from txndb.errors import RetryError, SqlError

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from tests.cluster.leaseworld import LEASE_US, LeaseWorld, leased
+from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases import LeaseRow, NodeLeases, Revoke, _encode
 from txndb.errors import InternalError, LockTimeoutError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.ids import NodeId, Timestamp

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.other_icu import change_finnish_keys
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.sql.other_icu import change_finnish_keys
 from txndb.cluster.collations import CollationReport
 from txndb.errors import TxndbError
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck

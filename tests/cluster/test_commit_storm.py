@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
 from txndb.encoding.keys import index_prefix
 from txndb.errors import OutcomeUnknownError, TxndbError

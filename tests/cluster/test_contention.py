@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.cluster.leaseworld import NODES, LeaseWorld, dispose_worlds
+from tests.support.cluster.lease_world import NODES, LeaseWorld, dispose_worlds
 from txndb.errors import RetryError
 from txndb.sim.clients import SimConnection
 from txndb.versions import BINARY_VERSION, Since

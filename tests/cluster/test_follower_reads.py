@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.errors import UnavailableError
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.disk_space import leave
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError
 from txndb.ids import Timestamp
 from txndb.limits import CATALOG_LEASE_US, LOG_ROOM_BYTES_MIN
@@ -15,11 +16,6 @@ from txndb.sim.machine.disk import FREE_BYTES
 
 def leader(world: LeaseWorld) -> int:
     return next(number for number in (1, 2, 3) if any(True for _ in world.node(number).store.leaders()))
-
-
-def leave(world: LeaseWorld, number: int, free_bytes: int) -> None:
-    disk = world.hosts[number - 1].disk
-    disk.capacity_bytes = disk.capacity_bytes - disk.free_bytes() + free_bytes
 
 
 def table() -> LeaseWorld:

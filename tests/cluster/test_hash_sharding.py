@@ -3,8 +3,8 @@
 import pytest
 
 import txndb
-from tests.cluster.leaseworld import LeaseWorld
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.sqlnode import SqlNode
 from txndb.errors import TxndbError, UnavailableError
 

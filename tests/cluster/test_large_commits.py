@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import locks
 from txndb.txn import commit
 

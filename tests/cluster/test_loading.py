@@ -8,7 +8,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld, leased
+from tests.support.cluster.lease_world import LeaseWorld, leased
 from txndb.errors import TxndbError
 from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.leaseworld import NODES, LeaseWorld
+from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.errors import LockTimeoutError, QueryCanceledError, SqlError
 from txndb.limits import LOCK_WAIT_US
 from txndb.sql.session.session import Session

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.cluster.leaseworld import LEASE_US, LeaseWorld
+from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from txndb.errors import RetryError
 from txndb.limits import OUTCOME_TTLS_MAX
 from txndb.sim.machine.network import NetworkOptions

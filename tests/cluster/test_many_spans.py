@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import LockTimeoutError
 from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api, reading

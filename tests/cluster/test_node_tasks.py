@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.cluster.storeworld import StoreWorld, descriptor, node_over
+from tests.support.cluster.store_world import StoreWorld, descriptor, node_over
 from txndb.cluster.wire.envelopes import from_wire, to_wire
 from txndb.errors import (
     CorruptionError,

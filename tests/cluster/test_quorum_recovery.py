@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.members.membership import NEXT_NODE_KEY, NEXT_RANGE_KEY
 from txndb.cluster.quorum_recovery import QuorumRecovery
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter

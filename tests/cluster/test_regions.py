@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.limits import CATALOG_LEASE_US
 from txndb.sim.machine.network import NetworkOptions
 
@@ -16,7 +16,7 @@ FOLLOWER = "SELECT v FROM t AS OF SYSTEM TIME follower_read_timestamp() WHERE k 
 
 @pytest.fixture(autouse=True)
 def as_in_production(monkeypatch):
-    monkeypatch.setattr("tests.cluster.leaseworld.LEASE_US", CATALOG_LEASE_US)
+    monkeypatch.setattr("tests.support.cluster.lease_world.LEASE_US", CATALOG_LEASE_US)
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
 
 

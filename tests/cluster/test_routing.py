@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.ids import NodeId, RangeId
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id

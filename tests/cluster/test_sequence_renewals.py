@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 
 
 @pytest.mark.parametrize("pause_s", [0.0, 0.4, 0.8])

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import index_prefix
 from txndb.errors import KeyExistsError, OutcomeUnknownError, UnavailableError

@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import TxndbError
 from txndb.sql.session.batching.member import Member
 

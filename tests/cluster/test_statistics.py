@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import STATISTICS
 from txndb.errors import SnapshotTooOldError, TxndbError
 from txndb.sql.statistics import service

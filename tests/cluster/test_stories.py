@@ -28,8 +28,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.goldenlib import Command, golden_paths, run_golden
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.golden import Command, golden_paths, run_golden
 from txndb.ranges.api import TransferLease
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.disk import FREE_BYTES

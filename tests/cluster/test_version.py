@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import IDENTITY_KEY
 from txndb.errors import SqlError, StoreError
 from txndb.ids import NodeId

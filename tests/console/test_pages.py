@@ -8,8 +8,8 @@ from asyncio import Task
 
 import pytest
 
-from tests.cluster.leaseworld import dispose_worlds
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.lease_world import dispose_worlds
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
 from txndb.sql.session.statement_stats import BOUNDS_US

@@ -7,7 +7,7 @@ from types import ModuleType
 
 import click
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.placement import values
 from txndb.cluster.policy import ClusterSettings, Zone
 from txndb.limits import CEILINGS, NodeLimits

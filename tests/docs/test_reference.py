@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.reference import PAGES
-from tests.goldenlib import REWRITE_VARIABLE
+from tests.support.golden import REWRITE_VARIABLE
 from txndb.server.metrics import DESCRIPTIONS
 
 ROOT = Path(__file__).parents[2]

@@ -10,7 +10,6 @@ from typing import Final
 
 import pytest
 
-from tests.fuzz.budget import seeds
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.queries import Queries
 from tests.fuzz.differential.schema import Column, Table
@@ -18,6 +17,7 @@ from tests.fuzz.differential.servers import EXCLUDED, FAILED, SAME, Reply, Serve
 from tests.fuzz.differential.shrink import Script, shrink
 from tests.fuzz.differential.tree import Constant, Statement, sql
 from tests.fuzz.differential.trial import EMPTY, Trial
+from tests.support.fuzz.budget import seeds
 from txndb.tools.localcluster import LocalCluster
 
 SHARES_MAX: Final = {EXCLUDED: 0.05, FAILED: 0.2, EMPTY: 0.3}

@@ -18,10 +18,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.fuzz.baseline import MAKE, kept
-from tests.fuzz.budget import budget
-from tests.fuzz.test_frames import damaged
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.fuzz.baseline import MAKE, kept
+from tests.support.fuzz.budget import budget
+from tests.support.fuzz.damage import damaged
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.node import Node
 from txndb.cluster.replicas.snapshots import SnapshotHeader

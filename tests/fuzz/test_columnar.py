@@ -9,7 +9,8 @@ from random import Random
 import pytest
 
 import txndb
-from tests.fuzz.budget import seeds
+from tests.support.fuzz.budget import seeds
+from tests.support.sql.columnar_answers import answer
 from txndb.cluster.columnar.dispatch import LocalRead
 from txndb.errors import ColumnarError
 
@@ -203,14 +204,6 @@ class Drawer:
         return rng.choice(
             (f"SELECT id, {test} FROM t", f"SELECT id FROM t WHERE NOT {test}")
         ) + " ORDER BY 1", False
-
-
-def answer(connection, setting, query):
-    connection.execute(f"SET txndb.columnar = {setting}")
-    try:
-        return connection.execute(query).fetch_text()
-    except txndb.DatabaseError as error:
-        return error.sqlstate
 
 
 @pytest.mark.fuzz

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.fuzz.budget import seeds
 from tests.fuzz.concurrent import judge
 from tests.fuzz.concurrent.cluster import run_script
 from tests.fuzz.concurrent.generate import generate
 from tests.fuzz.concurrent.oracle import Oracle, connect
 from tests.fuzz.concurrent.script import READ_COMMITTED, SERIALIZABLE, Event, History, Reply, Script, Step
 from tests.fuzz.concurrent.trial import Trial
+from tests.support.fuzz.budget import seeds
 
 
 @pytest.fixture(scope="module")

@@ -11,9 +11,9 @@ from random import Random
 import pytest
 
 import txndb
-from tests.duckdb_probe import DuckProbe, probing
-from tests.fuzz.budget import EXAMPLES, seeds
-from tests.fuzz.test_columnar import answer
+from tests.support.fuzz.budget import EXAMPLES, seeds
+from tests.support.sql.columnar_answers import answer
+from tests.support.sql.duckdb_probe import DuckProbe, probing
 from txndb.storage.duck import OPTIMIZER_PASSES, Statement
 
 VALUES = {

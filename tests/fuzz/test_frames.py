@@ -15,9 +15,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.fuzz.baseline import MAKE, kept
-from tests.fuzz.budget import budget
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.fuzz.baseline import MAKE, kept
+from tests.support.fuzz.budget import budget
+from tests.support.fuzz.damage import damaged
 from txndb.cluster.wire.messages import KvRequest, decode_frame
 from txndb.ids import NodeId
 from txndb.ranges import api
@@ -25,7 +26,6 @@ from txndb.ranges import api
 pytestmark = pytest.mark.fuzz
 
 Frame = tuple[int, NodeId, bytes]
-DAMAGE = (0x00, 0xC0, 0xFF, 0xCF, 0xD3, 0x7F, 0x80)
 """Bytes that mean something in msgpack: nil, wide integers, ends of ranges."""
 
 
@@ -53,13 +53,6 @@ def recorded() -> tuple[LeaseWorld, list[Frame]]:
 def is_split(item: object) -> bool:
     """A split that names another range's id is a lie that its log then holds, not damage."""
     return isinstance(item, KvRequest) and isinstance(item.request, api.SplitAt)
-
-
-def damaged(rng: Random, payload: bytes) -> bytes:
-    changed = bytearray(payload)
-    for _ in range(rng.randrange(1, 4)):
-        changed[rng.randrange(len(changed))] = rng.choice((*DAMAGE, rng.randrange(256)))
-    return bytes(changed)
 
 
 @budget(4, by_seed=True)

@@ -10,10 +10,10 @@ from random import Random
 
 import pytest
 
-from tests.fuzz.budget import seeds
-from tests.fuzz.growth import Pumped, is_superlinear
-from tests.fuzz.test_functions import VALUES
-from tests.sql.harness import Database
+from tests.support.fuzz.budget import seeds
+from tests.support.fuzz.growth import Pumped, is_superlinear
+from tests.support.fuzz.values import VALUES
+from tests.support.sql.harness import Database
 from txndb.client.placeholders import convert
 from txndb.errors import TxndbError
 from txndb.shell.statements import spans

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from tests.fuzz.growth import is_superlinear
-from tests.fuzz.patterns import Use, all_uses, hard_texts
+from tests.support.fuzz.growth import is_superlinear
+from tests.support.fuzz.patterns import Use, all_uses, hard_texts
 from txndb.sql.commands.copy.layout import Layout
 
 EXAMPLE_LOCALS = {

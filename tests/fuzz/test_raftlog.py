@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.fuzz.budget import budget
-from tests.storage.logmodel import STORE_ID, TINY, entry
+from tests.support.fuzz.budget import budget
+from tests.support.storage.log_model import STORE_ID, TINY, entry
 from txndb.errors import CorruptionError, StoreError
 from txndb.sim.machine.disk import SimDisk
 from txndb.storage.raftlog import RaftLog

@@ -15,9 +15,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from tests.fuzz.budget import budget
-from tests.sql import slt
-from tests.sql.harness import Database
+from tests.support.fuzz.budget import budget
+from tests.support.sql import slt
+from tests.support.sql.harness import Database
 from txndb.errors import TxndbError
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, sequence_key
 from txndb.sql.session.session import Session

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from tests.fuzz.budget import budget
+from tests.support.fuzz.budget import budget
 from txndb.client.errors import InterfaceError
 from txndb.client.target import parse_target
 from txndb.cluster.members.addresses import parse_address

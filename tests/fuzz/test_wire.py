@@ -22,8 +22,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.fuzz.baseline import LOOKS, MAKE
-from tests.fuzz.budget import budget
+from tests.support.fuzz.baseline import LOOKS, MAKE
+from tests.support.fuzz.budget import budget
 from txndb.cluster.wire.packets import encode_packet
 from txndb.server.peers.handshake import VERSION, Hello, encode_hello
 from txndb.tools.localcluster import LocalCluster

@@ -2,4 +2,4 @@
 
 from __future__ import annotations
 
-from tests.client.conftest import node_url as node_url
+from tests.support.client.fixtures import node_url as node_url

@@ -13,9 +13,9 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.pgwire.fakesession import FakeSession
-from tests.pgwire.serving import BOUND_S, Serving, serving
-from tests.sql.harness import Database
+from tests.support.pgwire.fake_session import FakeSession
+from tests.support.pgwire.serving import BOUND_S, Serving, serving
+from tests.support.sql.harness import Database
 from txndb.errors import RetryError
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend

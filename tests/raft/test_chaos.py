@@ -1,4 +1,4 @@
-"""Seeded storms (`tests.raft.chaos`), and proof that the judge would see a bug."""
+"""Seeded storms (`tests.support.raft.chaos`), and proof that the judge would see a bug."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.fuzz.budget import seeds
-from tests.raft.chaos import Violation, run_chaos
-from tests.raft.cluster import Cluster
+from tests.support.fuzz.budget import seeds
+from tests.support.raft.chaos import Violation, run_chaos
+from tests.support.raft.cluster import Cluster
 from txndb.ids import ReplicaId
 from txndb.raft import Options, Role
 from txndb.sim.broken import without

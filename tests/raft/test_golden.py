@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.goldenlib import golden_paths, run_golden
-from tests.raft.script import RaftScript
+from tests.support.golden import golden_paths, run_golden
+from tests.support.raft.script import RaftScript
 
 
 @pytest.mark.parametrize("path", golden_paths("raft"), ids=lambda path: path.stem)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.goldenlib import (
+from tests.support.golden import (
     REWRITE_VARIABLE,
     Command,
     parse_command,

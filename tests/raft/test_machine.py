@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.raft.cluster import MemoryLog
-from tests.raft.test_paper import FIVE, LATE_US, ONE, THREE, TWO, Rig, entry
+from tests.support.raft.cluster import MemoryLog
+from tests.support.raft.rig import FIVE, LATE_US, ONE, THREE, TWO, Rig, entry
 from txndb.errors import CorruptionError, InternalError, ProtocolError
 from txndb.ids import ReplicaId
 from txndb.raft import (

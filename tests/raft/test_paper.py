@@ -6,11 +6,10 @@ Dissertation: Ongaro, "Consensus: Bridging Theory and Practice", 2014.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import pytest
 
-from tests.raft.cluster import MemoryLog
+from tests.support.raft.cluster import MemoryLog
+from tests.support.raft.rig import FIVE, LATE_US, ONE, THREE, TWO, Rig, entry
 from txndb.ids import ReplicaId
 from txndb.raft import (
     KIND_CONFIG,
@@ -22,14 +21,12 @@ from txndb.raft import (
     HardState,
     Heartbeat,
     HeartbeatResponse,
-    Message,
     NotLeader,
     Options,
     PreVote,
     PreVoteResponse,
     ProposalDropped,
     Raft,
-    Ready,
     Role,
     SnapshotMessage,
     TimeoutNow,
@@ -37,83 +34,7 @@ from txndb.raft import (
     VoteResponse,
 )
 
-M = TypeVar("M", bound=Message)
-ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
-FIVE = tuple(ReplicaId(i) for i in range(1, 6))
-LATE_US = 10_000_000
 """Long after every timeout."""
-
-
-class Rig:
-    """One machine, its log, and everything it has sent since last looked at."""
-
-    def __init__(
-        self,
-        terms: tuple[int, ...] = (),
-        term: int = 0,
-        voters: tuple[ReplicaId, ...] = (ONE, TWO, THREE),
-        vote: ReplicaId = ReplicaId(0),
-        replica: ReplicaId = ONE,
-    ) -> None:
-        self.log = MemoryLog()
-        for index, entry_term in enumerate(terms, 1):
-            self.log.append([Entry(index, entry_term, 0, b"%d" % index)])
-        self.sent: list[Message] = []
-        self.applied: list[Entry] = []
-        self.hard_state = HardState(max((*terms, term)), vote, 0)
-        self.raft = Raft(
-            Options(replica), self.log, self.hard_state, Config(voters), 0, 0, lambda stop: stop // 2
-        )
-        self.run()
-
-    def run(self) -> list[Ready]:
-        """Finish every Ready."""
-        done = []
-        while self.raft.has_ready():
-            ready = self.raft.ready()
-            self.hard_state = ready.hard_state or self.hard_state
-            self.sent += ready.messages
-            self.applied += ready.committed
-            self.raft.advance(ready.number)
-            self.raft.validate()
-            done.append(ready)
-        return done
-
-    def step(self, message: Message, now_us: int = LATE_US) -> list[Ready]:
-        self.raft.step(message, now_us)
-        self.raft.validate()
-        return self.run()
-
-    def took(self, kind: type[M]) -> list[M]:
-        """What was sent of this kind; everything sent is forgotten."""
-        found = [message for message in self.sent if isinstance(message, kind)]
-        self.sent.clear()
-        return found
-
-    def elect(self, now_us: int = LATE_US) -> Raft:
-        """Win an election with the votes of all others."""
-        raft = self.raft
-        raft.campaign(now_us)
-        self.run()
-        others = [voter for voter in raft.config.voters if voter != raft.id]
-        for other in others:
-            self.step(PreVoteResponse(raft.id, other, raft.term + 1, True), now_us)
-        for other in others:
-            self.step(VoteResponse(raft.id, other, raft.term, True), now_us)
-        assert raft.role is Role.LEADER
-        return raft
-
-    def accept(self, *others: ReplicaId, index: int | None = None, now_us: int = LATE_US) -> None:
-        """Others answer that they hold the log up to `index` (by default all of it)."""
-        raft = self.raft
-        for other in others:
-            self.step(
-                AppendResponse(ONE, other, raft.term, raft.last_index if index is None else index, now_us)
-            )
-
-
-def entry(index: int, term: int, data: bytes = b"x") -> Entry:
-    return Entry(index, term, 0, data)
 
 
 # -- §5.1 ------------------------------------------------------------------------------------------------------------

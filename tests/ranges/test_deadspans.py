@@ -7,28 +7,13 @@ from random import Random
 
 import pytest
 
-from tests.goldenlib import parse_command
-from tests.ranges.lockscript import make_txn
-from tests.ranges.rangescript import RangeScript, stamp
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from tests.support.ranges.lock_script import make_txn
+from tests.support.ranges.range_script import stamp
+from tests.support.ranges.writes import begun, write
+from txndb.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.reading import DEAD_PAIRS_MIN
 from txndb.storage import mvcc
-from txndb.storage.engine import WriteBatch
-
-
-def begun() -> RangeScript:
-    script = RangeScript()
-    script.handle(parse_command("range", 1))
-    script.handle(parse_command("time 1000", 2))
-    return script
-
-
-def write(script: RangeScript, key: bytes, value: bytes | None, at: Timestamp) -> None:
-    """What an applied command does."""
-    batch = WriteBatch()
-    script.at.state._write_versions(batch, [(key, value)], at)
-    script.engine.write(batch)
 
 
 def test_the_head_of_a_queue_is_found_at_once_when_many_jobs_are_done() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.ranges.lockscript import make_txn
+from tests.support.ranges.lock_script import make_txn
 from txndb.ids import Timestamp, Token
 from txndb.ranges import handover
 from txndb.ranges.handover import decode_handover, encode_handover

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.goldenlib import REWRITE_VARIABLE, golden_paths, run_golden
-from tests.ranges.rangescript import RangeScript
-from tests.ranges.test_locks import canaries_of
+from tests.support.golden import REWRITE_VARIABLE, golden_paths, run_golden
+from tests.support.ranges.canaries import canaries_of
+from tests.support.ranges.range_script import RangeScript
 from txndb.errors import InternalError
 from txndb.ranges import locks
 from txndb.sim.broken import without

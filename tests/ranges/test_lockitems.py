@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 from hypothesis import given
-from hypothesis import strategies as st
 
-from tests.ranges.lockscript import make_txn
+from tests.support.ranges.lock_items import items, row
+from tests.support.ranges.lock_script import make_txn
 from txndb.encoding.keys import encode_int
 from txndb.ids import RangeId
 from txndb.limits import SCAN_PAGE_ROWS_MAX
@@ -26,12 +26,6 @@ from txndb.ranges.lockitems import (
 )
 from txndb.ranges.locks import LockTable
 
-key = st.binary(max_size=2) | st.sampled_from([bytes([letter]) for letter in b"abcdefgh"])
-mode = st.sampled_from([SHARED, EXCLUSIVE])
-point = st.builds(lambda k, m: (k, None, m), key, mode)
-span = st.tuples(key, key, mode)  # empty and reversed ones too: the answer is the old one even there
-items = st.lists(st.one_of(point, span), max_size=6)
-
 STALL_S = 0.05
 """Generous: the comparison itself takes well under a millisecond."""
 
@@ -43,10 +37,6 @@ def _collect_before() -> Iterator[None]:
     gc.disable()
     yield
     gc.enable()
-
-
-def row(number: int) -> bytes:
-    return b"table\x01%08d" % number
 
 
 def page(numbers: range) -> list[Item]:

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.goldenlib import REWRITE_VARIABLE, golden_paths, run_golden
-from tests.ranges.lockscript import LockScript, make_txn
+from tests.support.golden import REWRITE_VARIABLE, golden_paths, run_golden
+from tests.support.ranges.canaries import canaries_of
+from tests.support.ranges.lock_script import LockScript, make_txn
 from txndb.errors import InternalError
 from txndb.ids import RangeId
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
@@ -17,12 +18,6 @@ from txndb.ranges.pointlocks import REBUILD_POINTS_MIN
 from txndb.sim.broken import without
 
 PATHS = golden_paths("locks")
-
-
-def canaries_of(path: Path) -> list[str]:
-    """The rules a script says it breaks without: its first line, `# canaries: K1 K3`."""
-    head = path.read_text(encoding="utf-8").partition("\n")[0]
-    return head.removeprefix("# canaries:").split() if head.startswith("# canaries:") else []
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)

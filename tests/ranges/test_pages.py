@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from tests.ranges.rangescript import stamp
-from tests.ranges.test_deadspans import begun, write
+from tests.support.ranges.range_script import stamp
+from tests.support.ranges.writes import begun, write
 from txndb.encoding.columns import ColumnSpec, column_reader
 from txndb.encoding.rows import join_rows, pack_row
 from txndb.ids import TIMESTAMP_MAX, Timestamp

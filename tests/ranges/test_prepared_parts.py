@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.goldenlib import parse_command
-from tests.ranges.lockscript import make_txn
-from tests.ranges.rangescript import RangeScript, stamp
-from tests.ranges.test_spans import steps_of
+from tests.support.golden import parse_command
+from tests.support.ranges.lock_script import make_txn
+from tests.support.ranges.range_script import RangeScript, stamp
+from tests.support.ranges.steps import steps_of
 from txndb.ranges import api
 from txndb.ranges.lockitems import EXCLUSIVE
 

@@ -1,12 +1,12 @@
-"""Seeded storms around leaseholders (`tests.ranges.leaseholderworld`), and proof that the judge would see a bug."""
+"""Seeded storms around leaseholders (`leaseholder_world`), and proof that the judge would see a bug."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.fuzz.budget import seeds
-from tests.ranges import gatewaystories
-from tests.ranges.leaseholderworld import Violation, run_storm
+from tests.support.fuzz.budget import seeds
+from tests.support.ranges import gateway_stories
+from tests.support.ranges.leaseholder_world import Violation, run_storm
 from txndb.errors import InternalError
 from txndb.ranges.lockitems import SHARED
 from txndb.sim.broken import without
@@ -28,7 +28,7 @@ def test_storms_catch_a_rule_that_is_switched_off(
 ) -> None:
     """`first`: a seed that does."""
     if canary == "K2":  # the storms' gateways are their own
-        monkeypatch.setattr(gatewaystories, "WRITTEN", SHARED)
+        monkeypatch.setattr(gateway_stories, "WRITTEN", SHARED)
     with without([canary]), pytest.raises((Violation, InternalError)):
         for seed in range(first, first + 40):
             run_storm(seed)

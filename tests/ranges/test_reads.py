@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from tests.goldenlib import parse_command
-from tests.ranges import rangescript
-from tests.ranges.lockscript import make_txn
-from tests.ranges.rangescript import RangeScript, stamp
+from tests.support.golden import parse_command
+from tests.support.ranges import range_script
+from tests.support.ranges.lock_script import make_txn
+from tests.support.ranges.range_script import RangeScript, stamp
 from txndb.ids import TIMESTAMP_MAX
 from txndb.limits import ANSWER_BYTES_MAX, GET_KEYS_MAX, ROW_BYTES_MAX
 from txndb.ranges import api
@@ -42,7 +42,7 @@ class CountingEngine(MemoryEngine):
 @pytest.fixture
 def script(monkeypatch: pytest.MonkeyPatch) -> RangeScript:
     """A range in which each key has the largest row (in memory one for all)."""
-    monkeypatch.setattr(rangescript, "MemoryEngine", CountingEngine)
+    monkeypatch.setattr(range_script, "MemoryEngine", CountingEngine)
     script = RangeScript()
     script.handle(parse_command("range", 1))
     script.handle(parse_command("time 100", 2))

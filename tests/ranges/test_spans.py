@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
-from types import FrameType
-from typing import Any
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.ranges import test_locks_machine as machine
-from tests.ranges.lockscript import make_txn
-from tests.ranges.test_lockitems import items, point, row, span
+from tests.support.ranges import lock_machine as machine
+from tests.support.ranges.lock_items import items, point, row, span
+from tests.support.ranges.lock_script import make_txn
+from tests.support.ranges.steps import steps_of
 from txndb.ids import RangeId, Timestamp
 from txndb.ranges import locks, pointlocks
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict
@@ -24,25 +20,6 @@ from txndb.ranges.spans import HeldSpans
 HELD = 4000
 STEPS_PER_KEY = 500
 """Instructions; a walk of the held spans takes some 40,000."""
-
-
-def steps_of(call: Callable[[], Any]) -> int:
-    """How many instructions of Python a call runs."""
-    count = 0
-
-    def trace(frame: FrameType, event: str, _: Any) -> Any:
-        nonlocal count
-        frame.f_trace_opcodes, frame.f_trace_lines = True, False
-        count += event == "opcode"
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        call()
-    finally:
-        sys.settrace(before)
-    return count
 
 
 def conflicting(wanted: list[Item], held: list[tuple[bytes, bytes, int]], of_mode: int) -> list[bytes]:
@@ -157,4 +134,4 @@ def test_rules_hold_for_few_locks_in_the_ways_of_many(monkeypatch: pytest.Monkey
     monkeypatch.setattr(locks, "WALKED_POINTS_MAX", 0)
     monkeypatch.setattr(pointlocks, "REBUILD_POINTS_MIN", 4)
     monkeypatch.setattr(pointlocks, "UNORDERED_MAX", 0)
-    run_state_machine_as_test(machine.LockMachine, settings=machine.TestLockMachine.settings)
+    run_state_machine_as_test(machine.LockMachine, settings=machine.LockMachine.TestCase.settings)

@@ -9,12 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.ranges.state import REPLICA, TERM, attempt, entry, load, meta, newborn
 from txndb.encoding.keys import RANGE_LOCAL
 from txndb.errors import InternalError
-from txndb.ids import AttemptId, NodeId, RangeId, Timestamp, make_attempt_id
+from txndb.ids import NodeId, RangeId, Timestamp
 from txndb.raft.types import KIND_CONFIG, KIND_NORMAL, Config, Entry
 from txndb.ranges import keys
-from txndb.ranges.api import OutcomeStatus, TxnMeta
+from txndb.ranges.api import OutcomeStatus
 from txndb.ranges.command import (
     AbortCommand,
     Command,
@@ -37,40 +38,12 @@ from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
-TERM = 6
-REPLICA = make_replica_id(NodeId(1), 1)
 LETTERS = [bytes([letter]) for letter in b"bcdefgh"]
-
-
-def attempt(number: int) -> AttemptId:
-    return make_attempt_id(Timestamp(number), NodeId(1), 1, number)
-
-
-def meta(number: int) -> TxnMeta:
-    return TxnMeta(attempt(number), Timestamp(number), bytes(attempt(number)), NodeId(1), 1)
-
-
-def newborn(start: bytes = b"a", end: bytes = b"z") -> MemoryEngine:
-    engine = MemoryEngine()
-    batch = WriteBatch()
-    bootstrap_batch(batch, RangeDescriptor(RangeId(1), start, end, (REPLICA,), 1, 2), REPLICA, Timestamp(0))
-    engine.write(batch)
-    return engine
-
-
-def load(engine: MemoryEngine) -> RangeState:
-    state = RangeState.load(engine, RangeId(1))
-    assert state is not None
-    return state
 
 
 def apply(state: RangeState, entries: Sequence[Entry]) -> list[Verdict]:
     effects = state.apply(entries)
     return [effect.verdict for effect in effects]
-
-
-def entry(index: int, command: Command, term: int = TERM) -> Entry:
-    return Entry(RAFT_INITIAL_INDEX + 1 + index, term, KIND_NORMAL, encode_command(command))
 
 
 def outcomes(state: RangeState, number: int, anchor: bytes) -> int:

@@ -5,21 +5,12 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
+from tests.support.server.security import RULES, TOKEN
 from txndb.client import connect
 from txndb.tls.authority import files_of, new_client, save
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster
 
-TOKEN = "a-token-of-some-length"
-RULES = """
-host      all  +banned  all  reject
-hostssl   all  carol    all  cert
-hostssl   all  twice    all  scram-sha-256 clientcert=verify-full
-hostnossl all  plain    all  scram-sha-256
-hostssl   all  plain    all  reject
-host      all  trusted  all  trust
-hostssl   all  all      all  cert-or-scram
-"""
 ROLES = """
 CREATE ROLE banned; CREATE USER carol; CREATE USER trusted SUPERUSER; CREATE USER ann PASSWORD 'sesame';
 CREATE USER bob PASSWORD 'sesame' IN ROLE banned; CREATE USER twice PASSWORD 'sesame';

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.server.recorder import Recorder
+from tests.support.server.recorder import Recorder
 from txndb.client import connect
 from txndb.errors import UnavailableError
 from txndb.server.access.certificates import MutualTls

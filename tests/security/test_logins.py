@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
-from tests.security.conftest import RULES
+from tests.support.server.security import RULES
 from txndb import aio, client
 from txndb.cluster.members.addresses import parse_address
 from txndb.pgwire import frontend

@@ -7,7 +7,7 @@ from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
-from tests.security.conftest import TOKEN
+from tests.support.server.security import TOKEN
 from txndb.client import connect
 
 pytestmark = pytest.mark.process

@@ -7,48 +7,10 @@ from typing import Any
 
 import pytest
 
-from txndb.pgwire import backend, frontend
-from txndb.pgwire.backend import CommandComplete, DataRow, ErrorResponse, ReadyForQuery
-from txndb.server.embedded import Embedded, open_embedded
-
-
-class Raw:
-    """A client that says exactly what a test tells it."""
-
-    def __init__(self, embedded: Embedded) -> None:
-        self.sock = embedded.connect()
-        self.sock.settimeout(20)
-        self.parser = backend.BackendParser()
-        self.put(frontend.startup({"user": "root", "database": "defaultdb"}))
-
-    def put(self, *data: bytes) -> list[Any]:
-        """Send, and read up to ReadyForQuery."""
-        self.sock.sendall(b"".join(data))
-        got: list[Any] = []
-        while not any(isinstance(message, ReadyForQuery) for message in got):
-            more = self.sock.recv(1 << 20)
-            assert more, "the server hung up"
-            got += self.parser.feed(more)
-        return got
-
-    def hear(self, kind: type, *data: bytes) -> list[Any]:
-        """Send, and read up to a message of this kind."""
-        self.sock.sendall(b"".join(data))
-        got: list[Any] = []
-        while not any(isinstance(message, kind) for message in got):
-            got += self.parser.feed(self.sock.recv(1 << 20))
-        return got
-
-    def query(self, sql: str) -> list[Any]:
-        """A Query; its rows."""
-        return values(self.put(frontend.query(sql)))
-
-
-def batch(*texts: str) -> bytes:
-    """Parse, Bind and Execute of each."""
-    return b"".join(
-        frontend.parse("", sql) + frontend.bind("", "", []) + frontend.execute("", 0) for sql in texts
-    )
+from tests.support.pgwire.raw_client import Raw, batch, values
+from txndb.pgwire import frontend
+from txndb.pgwire.backend import CommandComplete, ErrorResponse, ReadyForQuery
+from txndb.server.embedded import open_embedded
 
 
 def said(messages: list[Any]) -> list[str]:
@@ -62,10 +24,6 @@ def said(messages: list[Any]) -> list[str]:
         elif isinstance(message, ReadyForQuery):
             heard.append(message.status)
     return heard
-
-
-def values(messages: list[Any]) -> list[Any]:
-    return [message.values for message in messages if isinstance(message, DataRow)]
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.server.test_batches import Raw
+from tests.support.pgwire.raw_client import Raw
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import DataRow, ErrorResponse
 from txndb.server.embedded import open_embedded

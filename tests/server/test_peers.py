@@ -13,7 +13,7 @@ from typing import Any
 
 import uvloop
 
-from tests.server.recorder import WAIT_S, Recorder
+from tests.support.server.recorder import WAIT_S, Recorder
 from txndb.cluster.wire.packets import PacketReader
 from txndb.ids import NodeId
 from txndb.server.peers.handshake import MAGIC, VERSION, Welcome, encode_welcome

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.server.test_batches import Raw, batch
+from tests.support.pgwire.raw_client import Raw, batch
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import DataRow, ErrorResponse, NotificationResponse
 from txndb.server.embedded import open_embedded

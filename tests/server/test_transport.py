@@ -12,7 +12,7 @@ import msgspec
 import pytest
 import uvloop
 
-from tests.server.recorder import WAIT_S, Recorder
+from tests.support.server.recorder import WAIT_S, Recorder
 from txndb.cluster.wire.envelopes import Chain, decode_answer
 from txndb.cluster.wire.packets import PacketReader
 from txndb.errors import DamagedError, RetryError, SqlError, UnavailableError

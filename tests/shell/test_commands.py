@@ -11,7 +11,7 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from tests.conftest import POSTGRES_BIN
+from tests.support.postgres.server import POSTGRES_BIN
 from txndb.client import Connection, connect
 from txndb.shell.commands import dispatch
 from txndb.shell.completion import SqlCompleter

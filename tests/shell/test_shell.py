@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.pgwire.serving import BOUND_S, Serving, serving
+from tests.support.pgwire.serving import BOUND_S, Serving, serving
 from txndb.shell.cli import main
 
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.cluster.replicas.test_rejoin import applied, fall_behind
-from tests.sim.test_network import Member, Net
+from tests.support.cluster.lagging import applied, fall_behind
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.sim.network import Member, Net
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.errors import DamagedError, TxndbError

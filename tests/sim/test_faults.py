@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from tests.sim.test_clients import Setting
-from tests.sim.test_network import Net
-from tests.storage.logmodel import STORE_ID, TINY
-from tests.storage.test_raftlog_rules import append, flush, new_disk, open_log
+from tests.support.sim.clients import Setting
+from tests.support.sim.network import Net
+from tests.support.storage.log_model import STORE_ID, TINY
+from tests.support.storage.raft_log import append, flush, new_disk, open_log
 from txndb.errors import CorruptionError, StoreError
 from txndb.sim.clients import ClientBehavior, ClientOptions
 from txndb.sim.machine import rot

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.checkers.history import History
 from txndb.sim.clients import Client
 from txndb.sim.operators.latewrite import LateWrite
@@ -20,7 +20,9 @@ from txndb.sim.trace import Trace
 def test_only_the_end_of_its_lease_stops_a_late_write(
     canaries: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tests.cluster.leaseworld.LEASE_US", RACE_LEASE_US)  # shorter than versions are kept
+    monkeypatch.setattr(
+        "tests.support.cluster.lease_world.LEASE_US", RACE_LEASE_US
+    )  # shorter than versions are kept
     world, trace = LeaseWorld(*canaries), Trace()
     problems: list[str] = []
     race = LateWrite(world.hosts, trace, problems.append)

@@ -9,7 +9,7 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError
 from txndb.sim.messages import ExtendedSession
 from txndb.sim.run import NODE_PARTS, Request, load_parts

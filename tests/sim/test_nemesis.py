@@ -7,7 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.sim.test_network import Net
+from tests.support.sim.network import Net
 from txndb.cluster.options import RaftOptions
 from txndb.sim.machine.network import Link, NetworkOptions
 from txndb.sim.nemesis import FAULTS, links

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.ranges.test_state import TERM, attempt, entry, load, meta, newborn
+from tests.support.ranges.state import TERM, attempt, entry, load, meta, newborn
 from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import AbortCommand, PrepareCommand

@@ -20,8 +20,8 @@ from txndb.sim.run import replay_of, run_options, shrunk
 from txndb.sim.shrink import signature
 from txndb.sim.world import Report
 
-TORN = "tests.sim.toynode:torn_parts"
-TOY = "tests.sim.toynode:toy_parts"
+TORN = "tests.support.sim.toy_node:torn_parts"
+TOY = "tests.support.sim.toy_node:toy_parts"
 
 
 def _options(seed: int, seconds: float = 4.0) -> WorldOptions:

@@ -6,7 +6,7 @@ from typing import cast
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ids import RangeId
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from tests.cluster.leaseworld import NODES, LeaseWorld
+from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.checkers.history import History
 from txndb.sim.clients import Client
 from txndb.sim.operators.schemaactor import SchemaActor

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.checkers.history import History
 from txndb.errors import InternalError
 from txndb.sim.clients import Client

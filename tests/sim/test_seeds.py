@@ -12,7 +12,7 @@ import pytest
 
 from txndb.sim.run import Request, run_seed
 
-KV = "tests.sim.kvnode:kv_parts"
+KV = "tests.support.sim.kv_node:kv_parts"
 
 
 def _check(request: Request, seed: int) -> None:

@@ -7,7 +7,7 @@ import json
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.sim.toynode import toy_parts
+from tests.support.sim.toy_node import toy_parts
 from txndb.sim.cli import command
 from txndb.sim.nemesis import FAULTS
 from txndb.sim.options import (
@@ -21,7 +21,7 @@ from txndb.sim.options import (
 )
 from txndb.sim.world import Report, World
 
-TOY = "tests.sim.toynode:toy_parts"
+TOY = "tests.support.sim.toy_node:toy_parts"
 
 
 def _run(seed: int, bug: str = "", workload: str = "", faults: str = "all", seconds: float = 5.0) -> Report:
@@ -117,12 +117,12 @@ def test_the_command_gives_json_with_the_agreed_fields() -> None:
 
 def test_the_command_exits_1_on_a_violation_with_the_line_that_replays_it() -> None:
     argv = ["--seed", "1", "--seconds", "5", "--workload", "cycle", "--faults", "none"]
-    result = CliRunner().invoke(command, [*argv, "--parts", "tests.sim.toynode:torn_parts"])
+    result = CliRunner().invoke(command, [*argv, "--parts", "tests.support.sim.toy_node:torn_parts"])
     assert result.exit_code == 1
     assert "VIOLATION" in result.output
     last = result.output.splitlines()[-1]
     line = "replay with: txndb sim --seed 1 --faults none --seconds 5 --workload cycle"
-    assert last == f"{line} --parts tests.sim.toynode:torn_parts"
+    assert last == f"{line} --parts tests.support.sim.toy_node:torn_parts"
 
 
 @pytest.mark.parametrize(

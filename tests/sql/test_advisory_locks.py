@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.twosessions import clients
+from tests.support.sql.two_sessions import clients
 from txndb.testing.world import SimulatedCluster
 
 

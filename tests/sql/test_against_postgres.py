@@ -14,7 +14,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.sql import wire
+from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
 FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))

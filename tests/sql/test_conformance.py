@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.sql import slt
-from tests.sql.harness import Database, outcome, run_async
+from tests.support.sql import slt
+from tests.support.sql.harness import Database, outcome, run_async
 
 SCRIPTS = sorted(slt.SCRIPTS.glob("*.slt"))
 SHARED = [path for path in SCRIPTS if not path.stem.startswith("txndb_")]

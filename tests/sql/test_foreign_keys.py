@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 import txndb
+from tests.support.sql.cluster_statements import run, state_of
 
 PARENTS = 6
 
@@ -24,21 +25,6 @@ def family(tmp_path) -> Iterator[tuple[txndb.Connection, txndb.Connection]]:
             cursor.execute("INSERT INTO p SELECT n, 0 FROM generate_series(1, 9) AS n")
         a.commit()
         yield a, b
-
-
-def run(connection, sql):
-    with connection.cursor() as cursor:
-        cursor.execute(sql)
-        return cursor.fetchall() if cursor.description else []
-
-
-def state_of(connection, sql) -> str | None:
-    try:
-        run(connection, sql)
-    except txndb.Error as error:
-        connection.rollback()
-        return error.sqlstate
-    return None
 
 
 def test_a_parent_that_is_referred_to_waits_and_is_then_refused(family) -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import txndb
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
-from tests.sql.test_foreign_keys import run, state_of
+from tests.support.sql.cluster_statements import run, state_of
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.errors import RetryError
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session

@@ -7,7 +7,7 @@ from itertools import product
 import psycopg
 import pytest
 
-from tests.sql.twosessions import Client, clients
+from tests.support.sql.two_sessions import Client, clients
 from txndb.testing.world import SimulatedCluster
 
 COMMITTED, SERIALIZABLE = "BEGIN ISOLATION LEVEL READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE"

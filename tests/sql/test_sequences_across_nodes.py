@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.sql.twosessions import clients
+from tests.support.sql.two_sessions import clients
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.executor.sequence_cache import Counter
 from txndb.testing.world import SimulatedCluster

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sql.harness import Database, run_async
+from tests.support.sql.harness import Database, run_async
 from txndb.sql.catalog.statistics import UNKNOWN_TABLE
 from txndb.sql.session.redaction import fingerprint
 from txndb.sql.session.statement_stats import Statements

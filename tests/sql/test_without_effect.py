@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from tests.goldenlib import REWRITE_VARIABLE
+from tests.support.golden import REWRITE_VARIABLE
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder

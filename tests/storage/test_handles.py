@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.test_raftlog_rules import new_disk, open_log
+from tests.support.storage.raft_log import new_disk, open_log
 from txndb.errors import InternalError
 from txndb.storage.engine import WriteBatch
 from txndb.storage.rocks import RocksEngine

@@ -9,8 +9,8 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.fuzz.budget import seeds
-from tests.storage.logmodel import STORE_ID, TINY
+from tests.support.fuzz.budget import seeds
+from tests.support.storage.log_model import STORE_ID, TINY
 from txndb.encoding.keys import RANGE_LOCAL, prefix_end, range_key
 from txndb.errors import InternalError, TxndbError
 from txndb.raft import Entry

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from tests.fuzz.budget import seeds
-from tests.storage.logmodel import Driver, check_equal, run_until_crash
+from tests.support.fuzz.budget import seeds
+from tests.support.storage.log_model import Driver, check_equal, run_until_crash
 from txndb.errors import StoreError
 from txndb.sim.machine.disk import PowerLostError, SimDisk
 

@@ -8,7 +8,8 @@ from random import Random
 
 import pytest
 
-from tests.storage.logmodel import STORE_ID, TINY, Driver, entry, run_until_crash
+from tests.support.storage.log_model import TINY, Driver, entry, run_until_crash
+from tests.support.storage.raft_log import append, flush, new_disk, open_log
 from txndb.errors import CorruptionError, DiskFullError, InternalError, StoreError, TxndbError
 from txndb.sim.broken import without
 from txndb.sim.machine.disk import PowerLostError, SimDisk
@@ -24,30 +25,8 @@ from txndb.storage.raftlog import (
 )
 from txndb.storage.raftlog.format import FLUSH_HEADER_BYTES, SEGMENT_HEADER_BYTES, segment_name
 from txndb.storage.raftlog.log import PendingFlush
-from txndb.storage.raftlog.replica import ReplicaLog
 
 CANARY_SEEDS = 12
-
-
-def new_disk(seed: object = 0) -> SimDisk:
-    return SimDisk(Random(f"disk {seed}"))
-
-
-def open_log(disk: SimDisk, *, create: bool = False, store_id: bytes = STORE_ID) -> RaftLog:
-    return RaftLog.open(disk, store_id, create=create, rand_bytes=Random(7).randbytes, options=TINY)
-
-
-def flush(log: RaftLog, *, attest: bool = False) -> None:
-    pending = log.begin_flush(attest=attest)
-    assert pending is not None
-    pending.run()
-    log.end_flush(pending)
-
-
-def append(log: RaftLog, range_id: int, first: int, last: int, term: int = 1) -> ReplicaLog:
-    replica = log.replica(range_id, 1)
-    replica.append([entry(range_id, index, term) for index in range(first, last + 1)])
-    return replica
 
 
 def violations(name: str = "canary", *, kill_first: bool = False) -> int:

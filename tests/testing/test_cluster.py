@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.testing.test_world import transfer
+from tests.support.sim.transfers import transfer
 from txndb.client import OperationalError, run_transaction
 from txndb.testing.cluster import RealCluster, faketime_library
 from txndb.tools.localcluster import replicated

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from txndb.client import Connection, OperationalError, TransactionRetryError, run_transaction
+from tests.support.sim.transfers import transfer
+from txndb.client import OperationalError, TransactionRetryError, run_transaction
 from txndb.testing.world import SimulatedCluster
 
 
@@ -17,12 +18,6 @@ def world() -> Iterator[SimulatedCluster]:
             connection.execute("CREATE TABLE account (id INT PRIMARY KEY, balance INT)")
             connection.execute("INSERT INTO account VALUES (1, 100), (2, 100)")
         yield made
-
-
-def transfer(connection: Connection) -> None:
-    """Two statements; COMMIT is the third."""
-    connection.execute("UPDATE account SET balance = balance - 1 WHERE id = 1")
-    connection.execute("UPDATE account SET balance = balance + 1 WHERE id = 2")
 
 
 def balances(world: SimulatedCluster) -> list[tuple[int, ...]]:

@@ -168,3 +168,22 @@ def test_tests_do_not_sleep() -> None:
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep":
                 sleepers.append(f"{name(path)}:{node.lineno}")
     assert sleepers == []
+
+
+def imported_names(path: Path) -> Iterator[str]:
+    """Yield the dotted name of everything that a module imports."""
+    for node in ast.walk(tree(path)):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+
+
+def test_nothing_imports_from_a_test_module() -> None:
+    imports = [
+        f"{name(path)}: {imported}"
+        for path in modules("tests", "bench")
+        for imported in imported_names(path)
+        if any(part.startswith("test_") or part == "conftest" for part in imported.split("."))
+    ]
+    assert not imports, "move shared test code to tests/support"

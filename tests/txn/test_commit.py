@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.txn.fakes import FakeGateway, Lease, at, run
+from tests.support.txn.fakes import FakeGateway, Lease, at, run
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.ids import Timestamp
 from txndb.ranges import api

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.txn.fakes import FakeGateway, Lease, at, descriptor, run
+from tests.support.txn.fakes import FakeGateway, Lease, at, descriptor, run
 from txndb.clock import Clock
 from txndb.errors import DiskFullError, LimitError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.ids import RangeId, Timestamp

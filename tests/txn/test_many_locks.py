@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from tests.txn.fakes import FakeGateway, run
+from tests.support.txn.fakes import FakeGateway, run
 from txndb.limits import CHECKED_LOCKS_MAX
 from txndb.ranges import api
 from txndb.txn.coordinator import Transaction

@@ -1,6 +1,6 @@
 """Searches that pass another transaction's locks."""
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.txn.fakes import FakeGateway, at, descriptor, run
+from tests.support.txn.fakes import FakeGateway, at, descriptor, run
 from txndb.errors import UnavailableError
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api

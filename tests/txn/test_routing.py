@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.txn.fakes import FakeGateway, descriptor
+from tests.support.txn.fakes import FakeGateway, descriptor
 from txndb.encoding.keys import KEY_MIN
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp

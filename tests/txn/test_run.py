@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.sql.fakekv import FakeKV
+from tests.support.sql.fakekv import FakeKV
 from txndb.errors import RetryError, UnavailableError
 from txndb.txn.api import Txn
 from txndb.txn.run import run

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import LimitError
 from txndb.limits import NodeLimits
 from txndb.txn.write_buffer import WriteBuffer

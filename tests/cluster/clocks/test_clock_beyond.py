@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.clocks.watch import answer
 from txndb.cluster.environment import Environment
 from txndb.errors import TxndbError

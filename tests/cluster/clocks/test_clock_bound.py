@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.clocks import AutoClock, join_request
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
 from txndb.cluster.identity import (
     IDENTITY_KEY,
@@ -17,33 +18,14 @@ from txndb.cluster.identity import (
     load_members,
     save_identity,
 )
-from txndb.cluster.members.membership import decode_join_response, encode_join
-from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
-from txndb.cluster.wire.messages import JoinRequest
+from txndb.cluster.members.membership import decode_join_response
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId
 from txndb.sim.machine.clocks import SimClock
-from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.seeds import derive
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
-from txndb.versions import BINARY_VERSION
-
-
-class AutoClock(SimClock):
-    """What `--clock auto` is in one process: it claims a shared clock until it leaves its host."""
-
-    def __init__(self, host: SimHost, kernel_us: int) -> None:
-        super().__init__(host.shared.loop, derive(1, "auto", host.machine), host.shared.clock)
-        self.kernel_us = kernel_us
-        self.left = False
-
-    def leave_host(self) -> None:
-        self.left = True
-
-    def error_us(self, off_host: bool = False) -> int:
-        return self.kernel_us if self.left or off_host else 0
 
 
 def _restart(world: LeaseWorld, number: int, kernel_us: int) -> AutoClock:
@@ -86,25 +68,6 @@ def test_t1_a_newcomer_on_another_host_is_held_to_its_kernels_error() -> None:
     assert [world.node(n).clock.latest_bound_us for n in (1, 2, 3)] == [80_000] * 3
     assert clock.left
     assert clock.error_us() == 40_000
-
-
-def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str = "elsewhere") -> bytes:
-    cluster_id = world.node(admitting).cluster_id
-    return encode_join(
-        JoinRequest(
-            PROTOCOL_VERSION,
-            cluster_id,
-            NodeId(0),
-            1,
-            "10.0.0.99:7000",
-            "",
-            "",
-            host_id,
-            error_us,
-            error_us,
-            binary_version=BINARY_VERSION,
-        )
-    )
 
 
 def _admit(world: LeaseWorld, admitting: int, error_us: int) -> asyncio.Task[bytes]:

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tests.cluster.columnar.helpers import ROWS, forced, on_columns, outcome, states, with_table
+from tests.support.cluster.columnar import ROWS, forced, on_columns, outcome, states, with_table
 from txndb.cluster.columnar import copies, copy
 from txndb.encoding.keys import TABLES, data_span
 from txndb.errors import ColumnarError, SqlError

@@ -3,8 +3,8 @@
 import pytest
 
 import txndb
-from tests.duckdb_probe import probing
-from tests.fuzz.test_columnar import answer
+from tests.support.sql.columnar_answers import answer
+from tests.support.sql.duckdb_probe import probing
 
 
 @pytest.fixture(scope="module")

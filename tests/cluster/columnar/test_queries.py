@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from tests.cluster.columnar.helpers import ROWS, forced, on_columns, outcome, with_table
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.columnar import ROWS, forced, on_columns, outcome, with_table
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.columnar import dispatch
 from txndb.cluster.columnar.reads import LocalReads
 from txndb.errors import ColumnarError, ColumnarMemoryError, SqlError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.leaseworld import OUTCOME_TTL_US, LeaseWorld
+from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.encoding.keys import TABLES, data_span, prefix_end
 from txndb.errors import SnapshotTooOldError

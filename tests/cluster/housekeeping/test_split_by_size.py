@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.encoding.keys import KEY_MAX, META, META_END, TABLES
 from txndb.errors import OutcomeUnknownError, SqlError

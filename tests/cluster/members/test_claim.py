@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import StoreError
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.network import NetworkOptions

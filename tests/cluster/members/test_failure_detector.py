@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.members import failure_detector
 from txndb.cluster.members.failure_detector import PROBES, FailureDetector
 from txndb.cluster.wire.messages import Report

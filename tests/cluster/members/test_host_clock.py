@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import pytest
 
-from tests.cluster.clocks.test_clock_bound import AutoClock, join_request
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.clocks import AutoClock, join_request
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import Identity, load_identity, save_identity
 from txndb.cluster.members.host_clock import METHOD
 from txndb.cluster.node import Node

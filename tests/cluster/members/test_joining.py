@@ -1,6 +1,6 @@
 """The node that `--join` names may be gone: who knows other members asks those."""
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 
 
 def test_a_newcomer_that_has_its_id_is_admitted_by_another_member():

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.cluster.placement.placeworld import ROWS, PlaceWorld
+from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.placement.allocator import NodeView, choose_change, choose_leader
 from txndb.cluster.policy import Zone
 from txndb.ranges import api

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.placement_world import PlaceWorld
 
 
 def members(world):

@@ -1,7 +1,7 @@
 """The processes of one machine count as one place for a replica (rule G16)."""
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.placement.allocator import NodeView, choose_change
 from txndb.cluster.policy import Zone
 

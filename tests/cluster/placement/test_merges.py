@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.encoding.keys import META, META_END

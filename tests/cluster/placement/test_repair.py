@@ -1,6 +1,6 @@
 """Nodes that fall silent, die, and come back (G5, G10, G11)."""
 
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import both

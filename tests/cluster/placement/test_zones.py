@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.errors import TxndbError
 
 SITES = ("region=eu,zone=a", "region=eu,zone=b", "region=us,zone=a", "region=us,zone=b", "region=us,zone=c")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, TABLES, data_span
 from txndb.storage.engine import WriteBatch
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.storeworld import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead
+from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead
 from txndb.cluster.options import RaftOptions
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.limits import HEARTBEAT_MISSED_US

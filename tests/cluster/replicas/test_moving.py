@@ -4,8 +4,8 @@ from itertools import pairwise
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from tests.cluster.placement.placeworld import PlaceWorld
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.cluster.wire.member_calls import MemberCalls

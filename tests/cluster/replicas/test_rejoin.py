@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
-from txndb.cluster.options import RaftOptions
-from txndb.ids import RangeId
+from tests.support.cluster.lagging import applied, fall_behind, follower
+from tests.support.cluster.lease_world import LeaseWorld
 
 KEPT_S = 10
 """Longer than the simulated nodes keep versions."""
@@ -17,19 +16,6 @@ def world() -> LeaseWorld:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     return world
-
-
-def leader_of_range_1(world: LeaseWorld) -> int:
-    return next(n for n in (1, 2, 3) if any(r.range_id == 1 for r in world.node(n).store.leaders()))
-
-
-def follower(world: LeaseWorld) -> int:
-    return 1 + leader_of_range_1(world) % 3
-
-
-def applied(world: LeaseWorld, number: int) -> int:
-    state = world.node(number).store.slots[RangeId(1)].replica.state
-    return state.applied_index if state is not None else 0
 
 
 def test_a_start_that_waits_longer_than_versions_are_kept_serves_in_the_end(world: LeaseWorld) -> None:
@@ -57,23 +43,6 @@ def test_a_look_at_the_catalog_that_waits_so_long_is_made_anew(world: LeaseWorld
     assert not look.done()
     world.rejoin(away)
     world.finish(look)
-
-
-def fall_behind(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
-    """(leader, follower) of range 1; the follower is cut off and will need a snapshot."""
-    leader, away = leader_of_range_1(world), follower(world)
-    monkeypatch.setattr(world.node(leader).store, "_raft_options", RaftOptions(keep_entries=0))
-    world.isolate(away)
-    writer = world.connect(leader)
-    for k in range(300):
-        world.execute(writer, f"INSERT INTO t VALUES ({k + 2}, 0)")
-    log = world.node(leader).store.slots[RangeId(1)].log
-    for _ in range(200):
-        if log.first_index() > applied(world, away):
-            break
-        world.wait(0.1)
-    assert log.first_index() > applied(world, away) + 1
-    return leader, away
 
 
 @pytest.mark.parametrize("answer_only", [False, True], ids=["stream", "answer"])

@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from tests.cluster.storeworld import FIRST, ME, StoreWorld, alone, descriptor
-from tests.ranges.lockscript import make_txn
+from tests.support.cluster.store_world import FIRST, ME, StoreWorld, alone, descriptor
+from tests.support.ranges.lock_script import make_txn
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.options import NodeOptions

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.cluster.storeworld import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, node_over
+from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, node_over
 from txndb.cluster.node import Node
 from txndb.ids import NodeId, ReplicaId
 from txndb.raft.types import Append, AppendResponse, HeartbeatResponse, PreVoteResponse, Role, VoteResponse

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.storeworld import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, split
+from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, split
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.store import EARLY_APPENDS_MAX
 from txndb.encoding.keys import data_span

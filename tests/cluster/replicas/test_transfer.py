@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.cluster.leaseworld import NODES, LeaseWorld
+from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.errors import RetryError
 from txndb.ids import NodeId
 from txndb.ranges import api

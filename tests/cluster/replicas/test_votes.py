@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from tests.cluster.storeworld import FIRST, ME, TERM, THIRD, HandIo, StoreWorld, descriptor, split
-from tests.fuzz.budget import seeds
+from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, HandIo, StoreWorld, descriptor, split
+from tests.support.fuzz.budget import seeds
 from txndb.ids import RangeId
 from txndb.limits import ELECTION_MAX_US
 from txndb.raft.types import KIND_NORMAL, Append, Entry

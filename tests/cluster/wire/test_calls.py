@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from tests.cluster.storeworld import ME, THIRD, StoreWorld
+from tests.support.cluster.store_world import ME, THIRD, StoreWorld
 from txndb.cluster.wire.calls import FRAME_BYTES_GOAL, Calls
 from txndb.cluster.wire.messages import Item, KvResponse, RaftEnvelope, decode_frame
 from txndb.ids import NodeId, RangeId, Timestamp

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.cluster.storeworld import StoreWorld, alone
+from tests.support.cluster.store_world import StoreWorld, alone
 from txndb.cluster.replicas import snapshots
 from txndb.cluster.replicas.snapshots import IncomingSnapshot, OutgoingSnapshot
 from txndb.cluster.wire.envelopes import (

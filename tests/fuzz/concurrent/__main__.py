@@ -7,12 +7,12 @@ import sys
 from collections import Counter
 from contextlib import ExitStack
 
-from tests.fuzz.budget import parse_seeds
 from tests.fuzz.concurrent.conflicts import UNCONFIRMED_DEADLOCK
 from tests.fuzz.concurrent.generate import generate
 from tests.fuzz.concurrent.oracle import connect
 from tests.fuzz.concurrent.trial import TRIES_MAX, Trial
-from tests.postgres import temporary_postgres
+from tests.support.fuzz.budget import parse_seeds
+from tests.support.postgres.server import temporary_postgres
 from txndb.sim.broken import BROKEN
 
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
 from tests.fuzz.concurrent.script import CLIENTS, CONTROL, Event, History, Reply, Script, Step, is_committed
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.errors import TxndbError
 from txndb.sim.clients import ConnectionLostError
 

@@ -9,12 +9,12 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.fuzz.budget import parse_seeds
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.servers import connect
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
-from tests.postgres import temporary_postgres
+from tests.support.fuzz.budget import parse_seeds
+from tests.support.postgres.server import temporary_postgres
 from txndb.tools.localcluster import LocalCluster
 
 

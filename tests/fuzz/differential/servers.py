@@ -16,7 +16,7 @@ import psycopg
 
 from tests.fuzz.differential.tree import Node, Statement
 from tests.fuzz.differential.values import FAMILIES
-from tests.sql import wire
+from tests.support.sql import wire
 
 SAME: Final = "same"
 FAILED: Final = "failed on both"

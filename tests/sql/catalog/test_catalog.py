@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from tests.sql.fakekv import FakeKV
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.fakekv import FakeKV
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,
     FIRST_USER_ID,

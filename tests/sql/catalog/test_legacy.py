@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, raise_version
 from txndb.sql.startup import migrate_definitions

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.sql.harness import Database, run_async
+from tests.support.sql.harness import Database, run_async
 from txndb.sql.catalog.definitions import Definition, Reference, node
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,

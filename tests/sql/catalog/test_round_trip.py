@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.sql import wire
-from tests.sql.harness import Database, outcome, rows, run_async
+from tests.support.sql import wire
+from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.errors import TxndbError
 from txndb.sql.system import system_schemas
 

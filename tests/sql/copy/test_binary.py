@@ -6,8 +6,8 @@ import struct
 
 import pytest
 
-from tests.sql.copy.servers import Ours, Postgres
-from tests.sql.harness import run_async
+from tests.support.sql.copy import Ours, Postgres
+from tests.support.sql.harness import run_async
 
 QUERIES = (
     "SELECT 1, 2::bigint, 3::smallint, 1.5::float8, 12.50::numeric, date '2020-01-02', 'é', NULL::text",

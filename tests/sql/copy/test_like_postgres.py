@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from random import Random
 
-from tests.sql.copy.servers import Ours, Outcome, Postgres
-from tests.sql.harness import run_async
+from tests.support.sql.copy import Ours, Outcome, Postgres
+from tests.support.sql.harness import run_async
 
 READS = 600
 WRITES = 150

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.copy.servers import Ours, Outcome
-from tests.sql.harness import run_async
+from tests.support.sql.copy import Ours, Outcome
+from tests.support.sql.harness import run_async
 
 CASES: list[tuple[str, str, bytes, Outcome]] = [
     ("one", "", b"abc\\.\n", [("abc",)]),

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.sql.copy.servers import Ours
-from tests.sql.harness import run_async
+from tests.support.sql.copy import Ours
+from tests.support.sql.harness import run_async
 
 ROWS = r"""(1, E'a\tb\\c\nd', ''), (2, 'x,y', NULL), (3, '"q"', E'\\.'), (4, 'é', 'NIL')"""
 MIXED = f'SELECT * FROM (VALUES {ROWS}) AS v (n, "b~", c)'

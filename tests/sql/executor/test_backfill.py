@@ -7,8 +7,8 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld, dispose_worlds
-from tests.sql.harness import Database, error_of, rows, run_async
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
+from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.executor.table import TableCodec
 

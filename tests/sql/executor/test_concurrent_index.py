@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.leaseworld import LeaseWorld
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import TxndbError
 from txndb.sql.commands import concurrent_index
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.sql.harness import Database, error_of, run_async
+from tests.support.sql.harness import Database, error_of, run_async
 
 
 async def _objects(db: Database) -> list[int]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.leaseworld import leased
+from tests.support.cluster.lease_world import leased
 from txndb.errors import TxndbError
 from txndb.sql.executor import codegen
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 from txndb.sql.session.session import Session
 
 

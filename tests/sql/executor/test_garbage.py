@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.harness import Database, run_async
+from tests.support.sql.harness import Database, run_async
 from txndb.sql.ddl import garbage
 from txndb.versions import Since
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import bucket_of, encode_int, encode_str
 from txndb.sql.executor.operators import bucket_merge
 from txndb.sql.executor.operators.scan import SpanScan

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.executor.table import TableCodec
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.sql.harness import Database, run_async
+from tests.support.sql.harness import Database, run_async
 from txndb.limits import NodeLimits
 from txndb.sql.executor import memory
 from txndb.sql.executor.context import ExecContext

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.fuzz.test_functions import VALUES
-from tests.sql.harness import Database, rows, run_async
-from tests.sql.types.cases import context, from_source
+from tests.support.fuzz.values import VALUES
+from tests.support.sql.harness import Database, rows, run_async
+from tests.support.sql.type_cases import context, from_source
 from txndb.errors import SqlError
 from txndb.sql.functions.registry import OPERATORS
 from txndb.sql.types import parse_text

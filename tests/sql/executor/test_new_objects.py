@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.harness import Database, outcome, run_async
+from tests.support.sql.harness import Database, outcome, run_async
 
 UNKNOWN = (
     "CREATE TABLE c (a int REFERENCES p)",

@@ -9,7 +9,7 @@ from functools import cache
 import pytest
 from msgspec.structs import replace
 
-from tests.sql.harness import Database, run_async
+from tests.support.sql.harness import Database, run_async
 from txndb.limits import NodeLimits
 from txndb.sql import functions, types
 from txndb.sql.catalog.store import load_catalog
@@ -58,7 +58,7 @@ def run(request, monkeypatch):
         monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
         monkeypatch.setattr(lookup_join, "GET_BYTES", 9000)
         monkeypatch.setattr(pairing, "PAUSE_ROWS", 50)
-        monkeypatch.setattr("tests.sql.fakekv.BATCH", 40)
+        monkeypatch.setattr("tests.support.sql.fakekv.BATCH", 40)
 
     def run(node):
         database, catalog, _ = _database()

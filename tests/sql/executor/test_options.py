@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import SqlError
 from txndb.sql.catalog.descriptors import encode_descriptor
 from txndb.versions import Since

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.sql.fakekv import FakeSnapshot
-from tests.sql.harness import Database, run_async
+from tests.support.sql.fakekv import FakeSnapshot
+from tests.support.sql.harness import Database, run_async
 from txndb.sql.session.session import Session
 
 COUNT = 700

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.harness import Database, outcome, run_async
+from tests.support.sql.harness import Database, outcome, run_async
 from txndb.sql.executor.sequence_cache import BLOCK_NUMBERS
 from txndb.sql.session.session import Session
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sql.harness import Database, error_of, run_async
+from tests.support.sql.harness import Database, error_of, run_async
 
 
 @pytest.mark.parametrize(

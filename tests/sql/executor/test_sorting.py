@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.sql.harness import run_async
+from tests.support.sql.harness import run_async
 from txndb.limits import NodeLimits
 from txndb.sql.executor import memory
 from txndb.sql.executor.codegen import Batch, Row

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.types import tid
 
 

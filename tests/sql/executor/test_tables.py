@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.garbage import collect_garbage, read_retired

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import SqlError
 from txndb.limits import NodeLimits
 from txndb.sql.executor.memory import Budget

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.sql.harness import Database, run_async
+from tests.support.sql.harness import Database, run_async
 from txndb.sql.executor.context import PAUSE_ROWS
 
 ROWS = 12 * PAUSE_ROWS

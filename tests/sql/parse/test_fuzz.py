@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.fuzz.budget import budget
+from tests.support.fuzz.budget import budget
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.sql.parse import lalr, normalize, parse
 

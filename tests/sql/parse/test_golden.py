@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.goldenlib import golden_paths, run_golden_text
+from tests.support.golden import golden_paths, run_golden_text
 from txndb.errors import TxndbError
 from txndb.sql.parse import ast, parse
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.fuzz.budget import seeds
+from tests.support.fuzz.budget import seeds
 from txndb import lexical
 from txndb.client.placeholders import call_of, convert
 from txndb.shell.statements import copies_in, copies_out, spans

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.sql.parse.corpus import captured_statements, catalog_queries
+from tests.support.sql.client_statements import captured_statements, catalog_queries
 from txndb.sql.parse import Normalized, ast, normalize, parse
 from txndb.sql.parse.normalize import _normalize
 from txndb.sql.parse.precedence import number

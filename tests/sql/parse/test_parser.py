@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.parse.corpus import captured_statements, catalog_queries
+from tests.support.sql.client_statements import captured_statements, catalog_queries
 from txndb import limits
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError
 from txndb.sql.parse import ast, parse, parse_one

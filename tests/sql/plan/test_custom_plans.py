@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.executor.executable import VARIANTS_MAX
 from txndb.sql.optimizer.custom_plans import PlanChoices
 from txndb.sql.plan.physical import IndexScan

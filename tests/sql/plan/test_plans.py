@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.goldenlib import golden_paths, run_golden_text
-from tests.sql.harness import Database, error_of, outcome, run_async
+from tests.support.golden import golden_paths, run_golden_text
+from tests.support.sql.harness import Database, error_of, outcome, run_async
 from txndb.sql.optimizer.rules import RULES
 from txndb.sql.session.session import Session
 from txndb.workloads.paths import WAYS, set_up_statements

@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 
 TIMES = (
     "-infinity,infinity,2011-12-29 23:30,2011-12-30 12:00,2011-12-31 00:00,2011-12-31 00:30,"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sql.harness import Database, error_of, outcome, run_async
+from tests.support.sql.harness import Database, error_of, outcome, run_async
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.statement_stats import KINDS_MAX, Statements

@@ -6,7 +6,7 @@ from hmac import digest
 import msgspec
 import pytest
 
-from tests.sql.harness import Database, error_of, run_async
+from tests.support.sql.harness import Database, error_of, run_async
 from txndb.sql.catalog.acl.verifiers import Verifier, saslprep
 from txndb.sql.catalog.descriptors import decode_descriptor
 from txndb.sql.session.logins import find_login

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import pytest
 
-from tests.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb import limits
 from txndb.encoding import generated
 from txndb.errors import QueryCanceledError, TxndbError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.harness import Database, rows, run_async
 
 COUNT = 1000
 TABLE = "(VALUES (1), (2)) t (k)"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.harness import Database, outcome, rows, run_async
+from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.snapshot import MEMO_SWEEP_MIN
 from txndb.sql.executor import table
 from txndb.sql.executor.operators import locking_scan

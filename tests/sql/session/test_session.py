@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.sql.fakekv import FakeTxn
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.fakekv import FakeTxn
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.errors import (
     InFailedTransactionError,
     QueryCanceledError,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.errors import SqlError
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.session.session import Session

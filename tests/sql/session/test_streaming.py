@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.sql.fakekv import FakeSnapshot, FakeTxn
-from tests.sql.harness import Database, rows, run_async
+from tests.support.sql.fakekv import FakeSnapshot, FakeTxn
+from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import QueryCanceledError, RetryError, SqlError
 from txndb.sql.session import streaming
 from txndb.sql.session.api import Result

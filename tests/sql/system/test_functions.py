@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.sql.system.world import SAMPLE, make_session, texts, value
+from tests.support.sql.sample_schema import SAMPLE, make_session, texts, value
 from txndb.errors import InternalError, TxndbError
 from txndb.sql.system.functions import size_text
 from txndb.sql.system.relations import packer, read_relations

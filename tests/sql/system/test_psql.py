@@ -12,8 +12,8 @@ import psycopg
 import pytest
 from psycopg.types import TypeInfo
 
-from tests.goldenlib import golden_paths, run_golden_text
-from tests.sql.system.world import make_services
+from tests.support.golden import golden_paths, run_golden_text
+from tests.support.sql.sample_schema import make_services
 from txndb.server.pg.listener import PgServer
 from txndb.sql.startup import open_session
 

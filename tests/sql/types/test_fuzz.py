@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.fuzz.budget import budget
+from tests.support.fuzz.budget import budget
+from tests.support.sql.type_cases import context
 from txndb.errors import SqlError
 from txndb.sql.functions import resolve_function
 from txndb.sql.types import find_cast, format_text, lookup_type, parse_text
@@ -14,8 +15,6 @@ from txndb.sql.types.core import INTERVAL, UNKNOWN
 from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.regexes import regex_match
 from txndb.sql.types.text.patterns import ilike_matcher, like_matcher
-
-from .cases import context
 
 ALPHABETS = {
     "date": "0123456789-/. JanBC,MondayT",

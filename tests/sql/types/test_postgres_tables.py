@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sql.types.cases import Case, evaluate, parse_case
+from tests.support.sql.type_cases import Case, evaluate, parse_case
 
 TABLES = Path(__file__).parent / "tables"
 REWRITE = os.environ.get("TXNDB_REWRITE_GOLDEN") == "1"

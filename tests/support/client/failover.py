@@ -1,0 +1,32 @@
+"""Helpers that make a client lose its server."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.support.pgwire.serving import Serving
+
+
+def url_of(*ports: int) -> str:
+    hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
+    return f"txndb://root@{hosts}/defaultdb"
+
+
+def kill(server: Serving) -> None:
+    server.call(server.server.close)
+
+
+@contextmanager
+def lost_when_it_hangs(server: Serving) -> Iterator[None]:
+    """The server dies when its first session hangs on what it was told to."""
+
+    def lose() -> None:
+        server.call(lambda: server.sessions[0].hanging.wait())
+        kill(server)
+
+    thread = threading.Thread(target=lose)
+    thread.start()
+    yield
+    thread.join()

@@ -1,0 +1,47 @@
+"""A clock and a join request for tests of clock checks."""
+
+from __future__ import annotations
+
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.cluster.members.membership import encode_join
+from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
+from txndb.cluster.wire.messages import JoinRequest
+from txndb.ids import NodeId
+from txndb.sim.machine.clocks import SimClock
+from txndb.sim.machine.host import SimHost
+from txndb.sim.seeds import derive
+from txndb.versions import BINARY_VERSION
+
+
+class AutoClock(SimClock):
+    """What `--clock auto` is in one process: it claims a shared clock until it leaves its host."""
+
+    def __init__(self, host: SimHost, kernel_us: int) -> None:
+        super().__init__(host.shared.loop, derive(1, "auto", host.machine), host.shared.clock)
+        self.kernel_us = kernel_us
+        self.left = False
+
+    def leave_host(self) -> None:
+        self.left = True
+
+    def error_us(self, off_host: bool = False) -> int:
+        return self.kernel_us if self.left or off_host else 0
+
+
+def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str = "elsewhere") -> bytes:
+    cluster_id = world.node(admitting).cluster_id
+    return encode_join(
+        JoinRequest(
+            PROTOCOL_VERSION,
+            cluster_id,
+            NodeId(0),
+            1,
+            "10.0.0.99:7000",
+            "",
+            "",
+            host_id,
+            error_us,
+            error_us,
+            binary_version=BINARY_VERSION,
+        )
+    )

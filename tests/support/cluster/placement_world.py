@@ -1,0 +1,75 @@
+"""A simulated cluster with a table in some ranges, as an operator sees it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.cluster.options import RaftOptions
+from txndb.cluster.policy import ClusterSettings, Policy
+from txndb.errors import TxndbError
+from txndb.sim.watchers.placement import misplaced
+
+ROWS = 100
+
+
+class PlaceWorld(LeaseWorld):
+    """Table t has `ROWS` rows in so many ranges. Nodes are dead after three seconds."""
+
+    def __init__(self, nodes=3, ranges=1, *, spare=0, localities=(), raft=RaftOptions(), seed=1, **settings):
+        policy = Policy(settings=ClusterSettings(**{"node_dead_after": 3_000_000, **settings}))
+        super().__init__(
+            started=nodes, machines=nodes + spare, policy=policy, localities=localities, raft=raft, seed=seed
+        )
+        self.session = self.connect(1)
+        self.sql("CREATE TABLE t (k int PRIMARY KEY, v text)")
+        self.sql(f"INSERT INTO t SELECT i, repeat('x', 100) FROM generate_series(0, {ROWS - 1}) i")
+        for number in range(1, ranges):
+            self.sql(f"ALTER TABLE t SPLIT AT VALUES ({number * ROWS // ranges})")
+        self.wait(0.2)  # all have reported, and applied this
+
+    def sql(self, *statements):
+        return self.execute(self.session, *statements)
+
+    def refusal(self, statement):
+        with pytest.raises(TxndbError) as caught:
+            self.sql(statement)
+        return caught.value.code, caught.value.message
+
+    def until(self, done, seconds=40.0, step_s=0.25):
+        """Time passes until something is so."""
+        for _ in range(int(seconds / step_s)):
+            if done():
+                return
+            self.loop.run_until_us(self.loop.now_us + int(step_s * 1e6))
+            assert not self.loop.problems, self.loop.problems
+        raise AssertionError("\n".join([f"not within {seconds} s", *list(self.network.trace.story)[-20:]]))
+
+    def running(self):
+        return [self.node(host.machine) for host in self.hosts if host.ready]
+
+    def ranges(self):
+        """As node 1 knows them."""
+        return self.node(1).descriptors()
+
+    def holders(self):
+        return [sorted(one.sure_nodes()) for one in self.ranges()]
+
+    def leases(self):
+        return [len(list(node.store.leaders())) for node in self.running()]
+
+    def told(self, text):
+        return [line for line in self.network.trace.story if text in line]
+
+    def must_be_sound(self):
+        """Nothing is under way, no replica is left over, all agree, and no row is lost."""
+
+        def is_calm():
+            nodes = self.running()
+            states = {state for node in nodes for state in node.replica_checksums().items()}
+            agree = len(states) == len(dict(states))
+            return agree and not misplaced(nodes, repairs=False) and not any(node.pending() for node in nodes)
+
+        self.until(is_calm)
+        number = next(host.machine for host in self.hosts if host.ready)
+        assert self.at(number, "SELECT count(*), sum(k) FROM t") == [(ROWS, sum(range(ROWS)))]

@@ -1,0 +1,14 @@
+"""Random damage to encoded messages."""
+
+from __future__ import annotations
+
+from random import Random
+
+DAMAGE = (0x00, 0xC0, 0xFF, 0xCF, 0xD3, 0x7F, 0x80)
+
+
+def damaged(rng: Random, payload: bytes) -> bytes:
+    changed = bytearray(payload)
+    for _ in range(rng.randrange(1, 4)):
+        changed[rng.randrange(len(changed))] = rng.choice((*DAMAGE, rng.randrange(256)))
+    return bytes(changed)

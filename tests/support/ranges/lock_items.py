@@ -1,0 +1,20 @@
+"""Constructors and Hypothesis strategies for lock items."""
+
+from __future__ import annotations
+
+from hypothesis import strategies as st
+
+from txndb.ranges.lockitems import (
+    EXCLUSIVE,
+    SHARED,
+)
+
+key = st.binary(max_size=2) | st.sampled_from([bytes([letter]) for letter in b"abcdefgh"])
+mode = st.sampled_from([SHARED, EXCLUSIVE])
+point = st.builds(lambda k, m: (k, None, m), key, mode)
+span = st.tuples(key, key, mode)  # empty and reversed ones too: the answer is the old one even there
+items = st.lists(st.one_of(point, span), max_size=6)
+
+
+def row(number: int) -> bytes:
+    return b"table\x01%08d" % number

@@ -1,0 +1,22 @@
+"""Helpers that start a scripted range and write to it."""
+
+from __future__ import annotations
+
+from tests.support.golden import parse_command
+from tests.support.ranges.range_script import RangeScript
+from txndb.ids import Timestamp
+from txndb.storage.engine import WriteBatch
+
+
+def begun() -> RangeScript:
+    script = RangeScript()
+    script.handle(parse_command("range", 1))
+    script.handle(parse_command("time 1000", 2))
+    return script
+
+
+def write(script: RangeScript, key: bytes, value: bytes | None, at: Timestamp) -> None:
+    """What an applied command does."""
+    batch = WriteBatch()
+    script.at.state._write_versions(batch, [(key, value)], at)
+    script.engine.write(batch)

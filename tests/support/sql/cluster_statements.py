@@ -1,0 +1,20 @@
+"""Runs statements on sessions of a simulated cluster."""
+
+from __future__ import annotations
+
+import txndb
+
+
+def run(connection, sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchall() if cursor.description else []
+
+
+def state_of(connection, sql) -> str | None:
+    try:
+        run(connection, sql)
+    except txndb.Error as error:
+        connection.rollback()
+        return error.sqlstate
+    return None
