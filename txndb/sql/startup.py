@@ -23,7 +23,7 @@ from txndb.sql.session.context import SessionContext
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_setting
-from txndb.sql.session.temporary import left_behind
+from txndb.sql.session.temporary import orphaned_schemas
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
@@ -50,7 +50,7 @@ async def open_session(
     if found.id not in services.swept:
         services.swept.add(found.id)
         try:
-            for schema in left_behind(services, catalog, found.id):
+            for schema in orphaned_schemas(services, catalog, found.id):
                 with session.context.identity.acting_as(None, ROOT_ROLE_ID):
                     await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
         except TxndbError:
@@ -99,7 +99,7 @@ def _new_session(
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, database, options)
     assign_tenant(context, context.functions.catalog)
-    context.take_settings()
+    context.apply_settings()
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines

@@ -43,7 +43,7 @@ async def run_ddl_statement(
     if block is not None:
         return await _ddl_in_block(session, node, source, block, params)
     # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
-    wait_us = session.context.waits.lock_us or session.services.kv.limits.lock_wait_us
+    wait_us = session.context.timeouts.lock_us or session.services.kv.limits.lock_wait_us
     if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
         return await _build_as_job(session, node, source, wait_us)
     outcome = await session.transactions.autocommit(

@@ -134,7 +134,7 @@ async def _as_superuser(
     context = session.context
     # Root needs no catalog lookup, because the cluster may be in need of repair.
     if context.info.role_id != ROOT_ROLE_ID:
-        async with context.looking(block) as catalog:
+        async with context.using_newest_catalog(block) as catalog:
             context.info.acl_checker(catalog).must_be_superuser("run this statement")
     result = await handler(session, node, source, params, block)
     if not result.tag.startswith("SHOW"):

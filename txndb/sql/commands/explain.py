@@ -148,7 +148,7 @@ async def explain_statement(
 ) -> Result:
     options = _options(node)
     if options.trace:  # a trace shows the activity of other sessions
-        async with session.context.looking(block) as catalog:
+        async with session.context.using_newest_catalog(block) as catalog:
             session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
     inner, values = await _explained(session, node, source, params, block)
     explainer = _Explainer(session, options)

@@ -48,7 +48,7 @@ def require_writable(session: Session, what: str) -> None:
 
 
 async def _checker(session: Session, block: Block | None) -> AclChecker:
-    async with session.context.looking(block) as catalog:
+    async with session.context.using_newest_catalog(block) as catalog:
         return session.context.info.acl_checker(catalog.tracking(None))
 
 

@@ -85,7 +85,9 @@ async def bind_arguments(
             detail=f"Expected {len(found.param_types)} parameters but got {len(node.args)}.",
         )
     plain = all(isinstance(arg, ast.Literal) for arg in node.args)
-    async with nullcontext() if plain else session.context.looking(block):  # functions check privileges
+    async with (
+        nullcontext() if plain else session.context.using_newest_catalog(block)
+    ):  # functions check privileges
         values = session.context.constants(node.args if found.param_types else (), found.param_types)
     if found.constrained:
         await _test_domains(session, found, values, block)
@@ -130,7 +132,7 @@ async def declare(
         raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{node.name}" already exists')
     made = await session.runner.run(inner_source(node, source), params, block, ToCursor(node))
     made.persisted = block is None
-    made.binary, made.text, made.made_us = node.binary, source.text, session.env.now_us()
+    made.binary, made.text, made.created_us = node.binary, source.text, session.env.now_us()
     session.queries.cursors[node.name] = made
     return Result("DECLARE CURSOR")
 

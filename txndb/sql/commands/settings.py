@@ -53,7 +53,7 @@ async def set_setting(
 
 
 async def _set(session: Session, block: Block | None, name: str, value: str | None, *, local: bool) -> None:
-    async with session.context.looking(block) if name.lower() in GUARDED else nullcontext():
+    async with session.context.using_newest_catalog(block) if name.lower() in GUARDED else nullcontext():
         session.context.settings.set_for(name, value, local=local)
     warn_if_misleading(name, value, session.context.locks.warn)
 

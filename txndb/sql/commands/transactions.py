@@ -57,7 +57,7 @@ async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block:
         return Result("COMMIT")
     transactions = session.transactions
     if not block.failed:
-        await session.queries.keep_held()
+        await session.queries.persist_holdable_cursors()
     transactions.leave(keep_settings=not block.failed)
     if block.failed:
         await block.rollback()
@@ -96,7 +96,7 @@ async def release(session: Session, node: ast.Release, _s: Source, _p: Any, bloc
     """RELEASE SAVEPOINT."""
     found = _in_block(block, "RELEASE SAVEPOINT")
     found.release_savepoint(node.name)
-    session.queries.keep_released(len(found.savepoints))
+    session.queries.release_to_depth(len(found.savepoints))
     return Result("RELEASE")
 
 

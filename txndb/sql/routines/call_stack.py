@@ -277,7 +277,7 @@ class CallStack:
                 if isinstance(error, SessionTimeoutError) or not catches(error):
                     raise
                 self.block.check_lease()
-                self.context.identity.withhold(error)
+                self.context.identity.redact_error(error)
                 mark = wait(transactions.rollback_to(block, UNNAMED))
                 self.share_catalog()
                 if (

@@ -1,4 +1,4 @@
-"""What a session returns to its caller: results, column descriptions, notices and running COPY operations."""
+"""The values that a session returns: results, column descriptions, notices and running COPY operations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class ColumnInfo(msgspec.Struct, frozen=True):
     table_oid: int = 0
     column_no: int = 0
     collation: Collation | None = None
-    """Clients do not see it, but a record that a routine fetches from a cursor has it."""
+    """The collation, for records that routines fetch from cursors. It is not sent to clients."""
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -80,7 +80,7 @@ class CopyOut(Protocol):
         """Number of columns of a line."""
 
     def __aiter__(self) -> AsyncIterator[list[bytes]]:
-        """Yield batches of lines, one per row (CSV may quote line breaks). `tag` is valid after the last batch."""
+        """Yield lists of lines, one per row (CSV may quote line breaks). `tag` is valid after the last list."""
 
 
 class RowStream(Protocol):
@@ -93,7 +93,7 @@ class RowStream(Protocol):
     """The statistics to which the rows are added."""
 
     def __aiter__(self) -> AsyncIterator[list[tuple[Any, ...]]]:
-        """Yield batches of rows. `tag` is valid after the last batch."""
+        """Yield lists of rows. `tag` is valid after the last list."""
 
     async def close(self) -> None:
         """Stop reading and release the stream."""
@@ -114,7 +114,7 @@ class Result(msgspec.Struct):
 
 
 Outcome = Result | Exception | None
-"""What became of a statement that was submitted to a batch. None means that the caller must now run it as usual."""
+"""The outcome of a statement that was submitted to a batch. None means that the caller must run it unbatched."""
 
 
 def command_tag(kind: str, count: int) -> str:
@@ -127,8 +127,16 @@ def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, .
     if output is None:
         return None
     return tuple(
-        ColumnInfo(c.name, c.type.oid, c.type.typmod, c.type.length, c.table_id, c.position, c.type.collation)
-        for c in output
+        ColumnInfo(
+            name=column.name,
+            type_oid=column.type.oid,
+            typmod=column.type.typmod,
+            type_len=column.type.length,
+            table_oid=column.table_id,
+            column_no=column.position,
+            collation=column.type.collation,
+        )
+        for column in output
     )
 
 

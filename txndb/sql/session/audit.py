@@ -13,5 +13,5 @@ def audit_line(context: SessionContext, text: str) -> str:
     user, role, database = map(
         json.dumps, (context.identity.login.name, context.info.user, context.info.database)
     )
-    who = f"user={user} role={role} database={database} pid={context.info.backend_pid}"
-    return f"audit: {who} statement: {for_log(text)}"
+    session_fields = f"user={user} role={role} database={database} pid={context.info.backend_pid}"
+    return f"audit: {session_fields} statement: {for_log(text)}"

@@ -53,7 +53,7 @@ class BackendStatus:
         """Apply the weights and limits of a new catalog."""
         assign_tenant(self._context, catalog)
 
-    def _block(self) -> Block | None:
+    def _open_block(self) -> Block | None:
         block = self._transactions.current or cast(Block | None, self._context.info.running)
         return block if block is not None and (block.lease or block is self._transactions.current) else None
 
@@ -61,9 +61,16 @@ class BackendStatus:
         """Report the session's current activity."""
         info = self._context.info
         guard = self._guard
-        block = self._block()
-        state = "idle" if block is None else "idle in transaction" + " (aborted)" * block.failed
-        made = SessionState(
+        block = self._open_block()
+        if guard.runs or (block is not None and not block.explicit):
+            state = "active"
+        elif block is None:
+            state = "idle"
+        elif block.failed:
+            state = "idle in transaction (aborted)"
+        else:
+            state = "idle in transaction"
+        report = SessionState(
             process_id=info.backend_pid,
             database_id=info.database_id,
             database=info.database,
@@ -72,7 +79,7 @@ class BackendStatus:
             application=info.application_name,
             client=info.connection.client,
             tls=info.connection.tls,
-            state="active" if guard.runs or (block is not None and not block.explicit) else state,
+            state=state,
             query=for_log(self.query[:QUERY_CHARS]),
             opened_us=self._opened_us,
             query_us=guard.began_us,
@@ -85,13 +92,15 @@ class BackendStatus:
             snapshots=self.shared_snapshots(),
         )
         if block is not None and (txn := block.txn) is not None:
-            made.transaction_us, made.attempt, made.age = physical_us(txn.start), txn.attempt, txn.age[0]
-            made.no_wound = txn.no_wound
-            made.asking = txn.asking
-            made.defining = block.own_ddl and block is not self._transactions.current
+            report.transaction_us = physical_us(txn.start)
+            report.attempt = txn.attempt
+            report.age = txn.age[0]
+            report.no_wound = txn.no_wound
+            report.asking = txn.asking
+            report.defining = block.own_ddl and block is not self._transactions.current
         elif block is not None:
-            made.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
-        return made
+            report.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
+        return report
 
     def shared_snapshots(self) -> dict[str, int]:
         """Return the snapshots that the open transaction has exported or imported."""
@@ -100,7 +109,7 @@ class BackendStatus:
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
-        block = self._block()
+        block = self._open_block()
         txn = block.txn if block is not None else None
         return (txn.attempt, txn.asking) if txn is not None and txn.no_wound and txn.asking else None
 

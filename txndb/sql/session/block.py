@@ -43,7 +43,7 @@ from txndb.versions import Since
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
 """The weak isolation levels. All other levels run with strict serializability."""
-TELLS_NOTHING = (RetryError, QueryCanceledError, UnavailableError)
+ERRORS_WITHOUT_DATA = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without validation."""
 
 
@@ -147,7 +147,7 @@ class Block:
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
         self.shared_snapshots: dict[str, int] | None = None
-        """The timestamps of the snapshots that it has exported, by their identifiers. An imported one is under ""."""
+        """The timestamps of exported snapshots, by identifier. An imported snapshot has the empty identifier."""
         self.pending_notifies: PendingNotifies | None = None
         """Pending LISTEN, UNLISTEN and NOTIFY actions."""
         self.locks: EndsWithTransaction | None = None
@@ -156,7 +156,7 @@ class Block:
         self.advisory_lease: SessionLease | None = None
         """The lease under which the session holds advisory locks."""
         self.uses_sequences = False
-        """Whether it has called nextval() or setval(). Their counters are not read at its snapshot."""
+        """Whether the transaction has called nextval() or setval(), which do not read at its snapshot."""
         self.time_us = 0
         self.seen_s = 0.0
         """The loop time at which the transaction timeout first checked this transaction's age."""
@@ -169,7 +169,7 @@ class Block:
             self.view = self.txn
 
     def limit_waits(self, lock_wait_us: int, grace_us: int = 0) -> None:
-        """Set the lock timeout, where zero selects the node's limit, and the grace before it wounds (rule K9)."""
+        """Set the lock timeout (0 selects the node's limit) and how long to wait before wounding a holder (rule K9)."""
         self.lock_wait_us = lock_wait_us
         if self.txn is not None:
             self.txn.lock_wait_us = lock_wait_us or self.services.kv.limits.lock_wait_us
@@ -245,11 +245,11 @@ class Block:
                 SqlState.ACTIVE_SQL_TRANSACTION, "transaction read-write mode must be set before any query"
             )
 
-    def write_txn(self, what: str) -> Txn:
+    def write_txn(self, command: str) -> Txn:
         """Return the transaction to write through, or raise 25006 if it is read-only."""
         if self.txn is None or self.writes_refused:
             raise sql_error(
-                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"
+                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {command} in a read-only transaction"
             )
         return self.txn
 
@@ -269,8 +269,8 @@ class Block:
                 SqlState.PROGRAM_LIMIT_EXCEEDED,
                 f"a transaction may export at most {EXPORTED_SNAPSHOTS_MAX} snapshots",
             )
-        at = (self.snapshot or kv.snapshot()).fix()
-        shared[identifier := f"{process_id:08X}-{at:016X}-1"] = at
+        snapshot_ts = (self.snapshot or kv.snapshot()).fix()
+        shared[identifier := f"{process_id:08X}-{snapshot_ts:016X}-1"] = snapshot_ts
         return identifier
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
@@ -288,8 +288,8 @@ class Block:
         if self.table_events:
             cache.commit(self.table_events)
         if self.own_ddl and self.catalog is not None and self.base is not None:
-            changed = (now or was for was, now in self.catalog.changes_since(self.base))
-            cache.on_altered(one.id for one in changed if isinstance(one, TableDesc))
+            changed = (after or before for before, after in self.catalog.changes_since(self.base))
+            cache.on_altered(descriptor.id for descriptor in changed if isinstance(descriptor, TableDesc))
 
     async def current_catalog(self, *, past: bool = False) -> Catalog:
         """Return the catalog to bind against: the leased one, or a private one after the transaction's own DDL."""
@@ -298,11 +298,15 @@ class Block:
             age = self.txn.age if self.txn is not None else None
             if past:
                 lease = await leases.acquire_at(self.view)
-                with reading(self.services, None) as today:
-                    lease.catalog = with_privileges_of(await today.tracking_catalog(), lease.catalog)
+                with reading(self.services, None) as present_block:
+                    lease.catalog = with_privileges_of(await present_block.tracking_catalog(), lease.catalog)
             else:
-                held = leases.cached(age)
-                lease = held if held is not None else await self._unlocked(leases.acquire(age, self.view))
+                cached = leases.cached(age)
+                lease = (
+                    cached
+                    if cached is not None
+                    else await self._wait_for_lease(leases.acquire(age, self.view))
+                )
             self.lease = lease
             self.catalog = self.base = lease.catalog
             if self.must_be_newest and not lease.is_newest():
@@ -343,17 +347,19 @@ class Block:
         assert lease is not None
         leases = self.services.leases
         if lease.catalog is not self.base:
-            found = lease  # the lease was already carried over
+            new_lease = lease  # the lease was already carried over
         elif self.snapshot is not None and self.snapshot.timestamp is not None:
             self.check_lease()
-            found = await leases.acquire_at(self.view)  # a fixed timestamp needs the catalog as of then (S2)
-            found.noted = lease.noted
-            found.planned = lease.planned
+            new_lease = await leases.acquire_at(
+                self.view
+            )  # a fixed timestamp needs the catalog as of then (S2)
+            new_lease.noted = lease.noted
+            new_lease.planned = lease.planned
         else:
-            found = await self._unlocked(leases.renew(lease))
-        self.lease = found
-        if found.catalog is not self.base:
-            self._rebase(found.catalog)
+            new_lease = await self._wait_for_lease(leases.renew(lease))
+        self.lease = new_lease
+        if new_lease.catalog is not self.base:
+            self._rebase(new_lease.catalog)
 
     def _rebase(self, catalog: Catalog) -> None:
         """Reapply the transaction's DDL to a newer catalog, in which everything that the DDL read is unchanged."""
@@ -375,8 +381,9 @@ class Block:
         return True
 
     def may_read_catalog(self) -> bool:
-        """Tell whether a statement may read the catalog outside the read set, which takes the newest version. If it
-        may, a snapshot keeps this version from here on (rule D10)."""
+        """Return whether a statement may read the catalog beyond its read set, which requires the newest catalog. If
+        so, fix the snapshot's timestamp, so that the transaction keeps seeing this catalog (rule D10).
+        """
         if self.lease is not None and not self.lease.is_newest():
             return False
         if self.snapshot is not None:
@@ -389,7 +396,7 @@ class Block:
         if not self.may_use(uses):
             raise CatalogOutdatedError("the catalog changed before the statement ran")
 
-    async def _unlocked(self, waiting: Awaitable[CatalogLease]) -> CatalogLease:
+    async def _wait_for_lease(self, waiting: Awaitable[CatalogLease]) -> CatalogLease:
         """Wait for a lease while DDL commits. The lock timeout applies, as for any other lock wait."""
         try:
             async with asyncio.timeout(self.lock_wait_us / 1e6 if self.lock_wait_us else None):
@@ -406,38 +413,37 @@ class Block:
             self.check_not_ended()
         if self.snapshot is None:
             return
-        at = self.snapshot.timestamp
-        if at is None:
+        snapshot_ts = self.snapshot.timestamp
+        if snapshot_ts is None:
             if self.lease.is_outdated():
                 raise CatalogOutdatedError("the catalog changed while the statement ran")
             return
-        if not self.lease.not_before <= at <= self.lease.not_after:
+        if not self.lease.not_before <= snapshot_ts <= self.lease.not_after:
             raise RetryError("the catalog changed while the statement ran")
-        self.lease.note_use(at)
+        self.lease.note_use(snapshot_ts)
 
     def check_not_ended(self) -> None:
         """Raise `RetryError` if the lease allows no more timestamps. The transaction then cannot commit, and the data
         it read may belong to a later catalog or have been dropped (D1, K4). Both the clock and the timestamps read are
-        checked: a clock may lag by more than E, but data is only dropped above the lease's end (T5, D4)."""
+        checked: a clock may lag by more than its error bound, but data is only dropped above the lease's end
+        (T5, D4)."""
         if self.lease is None:
             return
         newest = self.txn.newest if self.txn is not None else Timestamp(0)
         if not self.lease.is_usable() or newest >= self.lease.not_after:
-            raise RetryError(
-                "the transaction outlived its catalog lease", hint="Replay the whole transaction."
-            )
+            raise RetryError("the transaction outlived its catalog lease", hint="Retry the transaction.")
 
     async def error_to_report(self, error: TxndbError) -> TxndbError:
         """Return the error to report for `error`, which may stem from an inconsistent view (rule K4). This is
         `RetryError` if a lock or the catalog lease was lost, and `UnavailableError` if that cannot be determined."""
-        if isinstance(error, TELLS_NOTHING) or self.dead or self.failed:
+        if isinstance(error, ERRORS_WITHOUT_DATA) or self.dead or self.failed:
             return error
         try:
             if self.txn is not None:
                 await self.txn.check()
             self.check_lease()
-        except (RetryError, UnavailableError) as found:
-            return found
+        except (RetryError, UnavailableError) as check_error:
+            return check_error
         return error
 
     def release(self) -> None:
@@ -463,12 +469,12 @@ class Block:
         try:
             if self.txn is not None:
                 if self.lease is not None:
-                    within = (
+                    validity = (
                         self.lease
                         if self.advisory_lease is None
                         else CommitDeadline(self.lease, self.advisory_lease)
                     )
-                    self.txn.commit_within(within)
+                    self.txn.commit_within(validity)
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None
                     self.lease.changes = write_set(self.base, self.catalog)
@@ -520,7 +526,7 @@ class Block:
         pending_notifies = self.pending_notifies
         self.pending_notifies = None
         if pending_notifies is not None:
-            pending_notifies.grant()
+            pending_notifies.apply()
 
     async def rollback(self) -> None:
         """Roll back the transaction and release its locks and lease."""
@@ -553,7 +559,7 @@ class Block:
         )
         self.savepoints.append(mark)
 
-    def _find(self, name: str) -> int:
+    def _savepoint_index(self, name: str) -> int:
         for i in range(len(self.savepoints) - 1, -1, -1):
             if self.savepoints[i].name == name:
                 return i
@@ -561,9 +567,9 @@ class Block:
 
     def release_savepoint(self, name: str) -> None:
         """Run RELEASE SAVEPOINT. READ ONLY set after the savepoint ends with it."""
-        at = self._find(name)
-        self.writes_refused = self.savepoints[at].writes_refused
-        self.end_savepoints(at)
+        index = self._savepoint_index(name)
+        self.writes_refused = self.savepoints[index].writes_refused
+        self.end_savepoints(index)
 
     def end_savepoints(self, depth: int) -> None:
         """End all but the first `depth` savepoints, and keep what was done since."""
@@ -573,34 +579,34 @@ class Block:
 
     def rollback_to(self, name: str) -> SavepointMark:
         """Run ROLLBACK TO SAVEPOINT. Return the mark, which holds the settings to restore."""
-        at = self._find(name)
+        index = self._savepoint_index(name)
         if self.dead:
             raise sql_error(
                 SqlState.IN_FAILED_SQL_TRANSACTION,
                 "current transaction is aborted, commands ignored until end of transaction block",
             )
-        found = self.savepoints[at]
+        savepoint = self.savepoints[index]
         if self.txn is not None:
             # This comes first, so that the block stays unchanged if a lock was lost (K7).
-            self.txn.rollback_to(found.mark)
-        del self.savepoints[at + 1 :]
+            self.txn.rollback_to(savepoint.mark)
+        del self.savepoints[index + 1 :]
         if self.locks is not None:
-            self.releasing = self.locks.rollback_to(found.advisory)
-        self.catalog = self.base if found.catalog is None else found.catalog
-        self.audited = found.audited
-        del self.garbage[found.garbage :]
-        self.deferred.back_to(found.deferred)
-        self.services.statistics.cache.discard(self.table_events, found.table_events)
+            self.releasing = self.locks.rollback_to(savepoint.advisory)
+        self.catalog = self.base if savepoint.catalog is None else savepoint.catalog
+        self.audited = savepoint.audited
+        del self.garbage[savepoint.garbage :]
+        self.deferred.back_to(savepoint.deferred)
+        self.services.statistics.cache.discard(self.table_events, savepoint.table_events)
         if self.pending_notifies is not None:
-            self.pending_notifies.back_to(found.pending_notifies)
-        self.writes_refused = found.writes_refused
+            self.pending_notifies.back_to(savepoint.pending_notifies)
+        self.writes_refused = savepoint.writes_refused
         self.failed = False
-        return found
+        return savepoint
 
     def set_catalog(self, catalog: Catalog) -> None:
         """Install the catalog that the transaction's own DDL produced."""
         if self.txn is None:
-            raise InternalError("DDL in a read-only transaction")
+            raise InternalError("DDL changed the catalog of a read-only transaction")
         self.catalog = catalog
         self.own_ddl = True
 
@@ -611,8 +617,8 @@ def reading(services: SqlServices, block: Block | None) -> Iterator[Block]:
     if block is not None:
         yield block
         return
-    own = Block(services, explicit=False, read_only=True)
+    temporary = Block(services, explicit=False, read_only=True)
     try:
-        yield own
+        yield temporary
     finally:
-        own.release()
+        temporary.release()

@@ -1,6 +1,6 @@
 """The execution context of a session's statements: its user, settings, time and sequences.
 
-Settings are stored as text. `take_settings` converts those that hot paths need whenever a setting changes.
+Settings are stored as text. `apply_settings` converts those that hot paths need whenever a setting changes.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class SessionContext:
         """The session's place in the scheduler. `tenants.assign_tenant` gives it its tenant."""
         self.sequences = SequenceState(services.sequences, info)
         self.locks = info.locks = AdvisoryLocks(
-            services.locks, services.notifications, info, lambda: self.waits.lock_us
+            services.locks, services.notifications, info, lambda: self.timeouts.lock_us
         )
         self.inbox = info.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
@@ -70,7 +70,7 @@ class SessionContext:
         self.parameters: dict[str, str] = {}
         """The parameters that are reported to the client, by display name."""
         self.notices: list[Notice] = []
-        self.waits = Timeouts(settings)
+        self.timeouts = Timeouts(settings)
         self.reads_only = False
         """Whether transactions are read-only by default."""
         self.isolation = ""
@@ -79,47 +79,49 @@ class SessionContext:
         """Whether that level is READ COMMITTED."""
         self.may_batch = False
         """Whether the settings allow autocommit statements to join batches."""
-        self._tracking = self.functions.catalog
-        self._by_key = ExecContext(cast(Any, None), (), self.env, self._tracking, budget=services.budget)
-        """The execution context that all top-level statements by key use in turn."""
+        self._tracking_catalog = self.functions.catalog
+        self._reused_context = ExecContext(
+            cast(Any, None), (), self.env, self._tracking_catalog, budget=services.budget
+        )
+        """The execution context that is reused by all top-level statements that access rows only by key."""
         self.settings_version = 0
-        """This rises whenever a setting changes."""
-        self.take_settings()
+        """A counter that increases whenever a setting changes."""
+        self.apply_settings()
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
         """Point functions at `catalog`, and track their look-ups in the read set of `block` (D9)."""
         lease = block.lease
-        tracking = self._tracking
-        noted = lease.noted if lease is not None else None
+        tracking = self._tracking_catalog
+        read_set = lease.noted if lease is not None else None
         if tracking.stamp is catalog.stamp:
-            tracking.noted = noted
+            tracking.noted = read_set
         else:
-            tracking = self._tracking = catalog.tracking(noted)
+            tracking = self._tracking_catalog = catalog.tracking(read_set)
         self.functions.catalog = tracking
         catalog.name_types()
         return tracking
 
     @asynccontextmanager
-    async def looking(self, block: Block | None) -> AsyncIterator[Catalog]:
+    async def using_newest_catalog(self, block: Block | None) -> AsyncIterator[Catalog]:
         """Call `use_catalog` with the newest catalog, without starting the transaction."""
-        with reading(self.services, block if block is not None and block.started else None) as used:
-            yield self.use_catalog(await used.tracking_catalog(), used)
+        with reading(self.services, block if block is not None and block.started else None) as reader:
+            yield self.use_catalog(await reader.tracking_catalog(), reader)
 
-    def take_settings(self) -> None:
+    def apply_settings(self) -> None:
         """Refresh the values that are derived from settings."""
         settings = self.settings
         self.settings_version += 1
         self.parameters |= settings.reported()
         self.parameters["server_version"] = self.services.server_version
-        self.identity.take_settings()
+        self.identity.apply_settings()
         self.functions.info.planner_settings = planner_settings(settings.get)
         self.parameters["session_authorization"] = self.identity.session_user.name
         self.parameters["is_superuser"] = "on" if self.identity.outer_user.superuser else "off"
-        self.waits = Timeouts(settings)
+        self.timeouts = Timeouts(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
         self.reads_committed = self.isolation in WEAK_LEVELS
-        self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.waits.transaction_s
+        self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.timeouts.transaction_s
         self.env.zone = session_zone(settings.get("TimeZone"))
         self.env.styles = settings.styles()
         self.env.search_configuration = settings.get("default_text_search_config")
@@ -138,8 +140,8 @@ class SessionContext:
         env = self.env
         self.info.running = block
         if env.routines is not None and routines_of(env).call_stack.places:
-            return self._of_function(block, catalog, params)
-        tracking = self._tracking
+            return self._nested_exec_context(block, catalog, params)
+        tracking = self._tracking_catalog
         lease = block.lease
         if (
             self.functions.catalog is not tracking
@@ -148,77 +150,86 @@ class SessionContext:
             or tracking.noted is not lease.noted
         ):
             tracking = self.use_catalog(catalog, block)
-        env.statement_time_us = now = self.services.wall_us() - UNIX_EPOCH_US
+        env.statement_time_us = now_us = self.services.wall_us() - UNIX_EPOCH_US
         if block.txn is not None:
             env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
         elif block.explicit:
             if not block.time_us:
-                block.time_us = now
+                block.time_us = now_us
             env.txn_time_us = block.time_us
         else:
-            env.txn_time_us = now
+            env.txn_time_us = now_us
         if not (reuse and self.may_batch):
-            return self._new(block, tracking, params)
-        x = self._by_key.reuse(block.statement_view(), tracking, block.txn, block.deferred)
-        x.params = params
-        x.work.block = block
-        return x
+            return self._new_exec_context(block, tracking, params)
+        exec_context = self._reused_context.reuse(block.statement_view(), tracking, block.txn, block.deferred)
+        exec_context.params = params
+        exec_context.work.block = block
+        return exec_context
 
     def batch_context(self, member: Any, catalog: Catalog) -> ExecContext:
         """Return the execution context of a statement that has no batch yet. The member stands for its transaction."""
         env = self.env
-        tracking = self._tracking
+        tracking = self._tracking_catalog
         if tracking.stamp is catalog.stamp:
             tracking.noted = set()
         else:
-            tracking = self._tracking = catalog.tracking(set())
+            tracking = self._tracking_catalog = catalog.tracking(set())
         self.functions.catalog = tracking
         self.info.running = None
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
         self.sequences.record()
-        x = self._by_key.reuse(member, tracking, member, NOTHING_DEFERRED)
-        x.work.block = member
-        return x
+        exec_context = self._reused_context.reuse(member, tracking, member, NOTHING_DEFERRED)
+        exec_context.work.block = member
+        return exec_context
 
     def join_batch(self, block: Block) -> None:
         """Add the statement's catalog look-ups, past and future, to the read set of its batch (rule B4)."""
         assert block.lease is not None
-        noted = block.lease.noted
-        tracking = self._tracking
+        read_set = block.lease.noted
+        tracking = self._tracking_catalog
         if tracking.noted:
-            noted |= tracking.noted
-        tracking.noted = noted
+            read_set |= tracking.noted
+        tracking.noted = read_set
         self.info.running = block
 
     def end_statement(self, text: str, plan: Plan | None, spent_us: int, *, failed: bool) -> StatementCounts:
         """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
-        self._by_key.clear()  # An idle session must not keep its last rows in memory.
+        self._reused_context.clear()  # An idle session must not keep its last rows in memory.
         info = self.info
         statements = self.services.statements
         return statements.count(
-            info.role_id, info.database_id, text, plan, spent_us * (spent_us > 0), failed=failed
+            info.role_id, info.database_id, text, plan, spent_us if spent_us > 0 else 0, failed=failed
         )
 
-    def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
+    def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
         """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""
         if block.txn is not None:
             self.env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
-        x = self._new(block, self.use_catalog(catalog, block), params)
-        x.work.watchers = routines_of(self.env).watchers
-        return x
+        exec_context = self._new_exec_context(block, self.use_catalog(catalog, block), params)
+        exec_context.work.watchers = routines_of(self.env).watchers
+        return exec_context
 
-    def _new(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:
+    def _new_exec_context(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:
         view = block.statement_view()
-        x = ExecContext(view, params, self.env, tracking, block.txn, self.services.budget, block.deferred)
-        x.work.block = block
-        return x
+        exec_context = ExecContext(
+            view,
+            params,
+            self.env,
+            tracking,
+            txn=block.txn,
+            budget=self.services.budget,
+            deferred=block.deferred,
+        )
+        exec_context.work.block = block
+        return exec_context
 
     def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Any]:
         """Evaluate expressions without columns as the given types (for EXECUTE's arguments)."""
-        st = BindContext(self.functions.catalog, self.info, self.services.virtual, [], self.env)
-        binder = ExprBinder(st, Scope(), no_rows, clause="this expression")
+        bind_context = BindContext(self.functions.catalog, self.info, self.services.virtual, [], self.env)
+        binder = ExprBinder(bind_context, Scope(), no_rows, clause="this expression")
         bound = [
-            coerce(st, binder.bind(e), t, "a", position=e.pos) for e, t in zip(exprs, targets, strict=True)
+            coerce(bind_context, binder.bind(expr), target, "a", position=expr.pos)
+            for expr, target in zip(exprs, targets, strict=True)
         ]
         return row_tuple(Codegen({}, 0), bound)((), (), self.env)

@@ -28,7 +28,9 @@ class ToResult(Destination[Result]):
         if not (self.streams and executable.may_be_long and execution.may_stay_open):
             count, rows = await execution.run(executable.run)
             return Result(command_tag(executable.kind, count), execution.columns, rows)
-        execution.x.work.takes_arrow = self.takes_arrow and _sends_exact_text(execution.transactions.context)
+        execution.exec_context.work.takes_arrow = self.takes_arrow and _sends_exact_text(
+            execution.transactions.context
+        )
         stream = StreamingResult(execution, self._guard)
         rest = stream if await stream.gather() else None
         return Result(
@@ -37,13 +39,14 @@ class ToResult(Destination[Result]):
 
 
 def _sends_exact_text(context: SessionContext) -> bool:
-    """Whether the text of values is in the usual style, so that it means to the client what Arrow would."""
+    """Whether the session has the default output styles and UTF8, so that text and Arrow give the same values."""
     return context.env.styles == USUAL_STYLES and context.parameters["client_encoding"] == "UTF8"
 
 
 class ToPortal(Destination[None]):
-    """Lets a portal read the rows as the client asks for them. `only_rows` is given if the client will ask once, for
-    that many, and the statement's transaction ends then."""
+    """Lets a portal read rows on demand. If `only_rows` is given, the client fetches only once, at most that many
+    rows, and the statement's transaction then ends.
+    """
 
     reads_on_demand = True
 
@@ -93,5 +96,5 @@ class ToCursor(Destination[Cursor]):
 
 
 def _would_delay_effects(execution: Execution) -> bool:
-    """Whether the statement has effects that need the end of its own transaction, which a reader may never reach."""
+    """Whether the statement's effects apply only when its own transaction ends, which a reader may put off forever."""
     return execution.owns_block and execution.executable.plan.has_effects

@@ -5,7 +5,7 @@ Invariants:
 2. A statement that reads a table which its transaction has altered locks all its reads (rule D11).
 3. A restart repeats the whole statement. It keeps the row locks, and undoes everything else that a savepoint would, as
    well as notices and session-level advisory locks. No row leaves a statement that can still restart (rule K11).
-4. Each batch of rows, and their end, is checked against the catalog lease before it leaves (rule D1).
+4. The catalog lease is checked before each row batch is returned, and after the last one (rule D1).
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ class Destination(ABC, Generic[T]):
     """The place where a statement's rows go, like PostgreSQL's `DestReceiver`."""
 
     executes = True
-    """Whether it runs the statement. EXPLAIN without ANALYZE does not."""
+    """Whether the destination runs the statement. EXPLAIN without ANALYZE does not."""
     reads_on_demand = False
-    """Whether it may read even a short result after other statements have run."""
+    """Whether the destination may read rows after other statements have run, even if the result is short."""
 
     @abstractmethod
     async def receive(self, execution: Execution) -> T:
@@ -54,7 +54,7 @@ class Execution:
         transactions: Transactions,
         block: Block,
         executable: Executable,
-        x: ExecContext,
+        exec_context: ExecContext,
         values: Sequence[Any],
         *,
         executes: bool = True,
@@ -63,20 +63,22 @@ class Execution:
         # A volatile function is refused only if it does write.
         if plan.locks and executes and (block.txn is None or block.writes_refused):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == "SELECT" else plan.kind)
-        x.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
-        if x.work.locks_all_reads and read_committed_view(x.view):
-            x.view = block.view
-        x.params = executable.parameters(values) if plan.outer_count else values
+        exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
+        if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):
+            exec_context.view = block.view
+        exec_context.params = executable.parameters(values) if plan.outer_count else values
         self.transactions = transactions
         self.block = block
         self.executable = executable
-        self.x = x
-        self._may_restart = plan.skips_locked or (plan.rechecks_rows and type(x.view) is StatementView)
+        self.exec_context = exec_context
+        self._may_restart = plan.skips_locked or (
+            plan.rechecks_rows and type(exec_context.view) is StatementView
+        )
 
     def run(self, work: Work[T]) -> Coroutine[Any, Any, T]:
         """Run the statement through `work`, such as `Executable.run`, and restart it as often as necessary."""
         if not self._may_restart:
-            return work(self.x)
+            return work(self.exec_context)
         plan = self.executable.plan
         if plan.calls or plan.has_effects or plan.changes:
             return self._run_in_subtransaction(work)
@@ -91,7 +93,9 @@ class Execution:
             await self.transactions.rollback_to(self.block, UNNAMED)
             await context.locks.restore_session_counts(advisory_counts)
             if self.block.catalog is not catalog:  # A function has run DDL.
-                self.x.catalog = context.use_catalog(await self.block.current_catalog(), self.block)
+                self.exec_context.catalog = context.use_catalog(
+                    await self.block.current_catalog(), self.block
+                )
 
         with self.transactions.subtransaction(self.block):
             return await self._run_with_restarts(work, undo)
@@ -101,18 +105,19 @@ class Execution:
         notice_count = len(notices)
         while True:
             try:
-                return await work(self.x)
+                return await work(self.exec_context)
             except RestartStatementError:
                 del notices[notice_count:]
             if undo is not None:
                 await undo()
-            self.x.restart()
-            if isinstance(self.x.view, StatementView):
-                self.x.view.restart()
+            self.exec_context.restart()
+            if isinstance(self.exec_context.view, StatementView):
+                self.exec_context.view.restart()
 
     def keep_open(self) -> None:
-        """Let the destination read `batches` after it has returned. A snapshot of the statement's own then ends with
-        them. A read-write transaction of its own cannot stay open."""
+        """Let the destination go on reading `batches` after `receive` has returned. If the statement has its own
+        snapshot, that ends after the last row. A statement with its own read-write transaction cannot stay open.
+        """
         if self.owns_block and not self._is_exhausted:
             assert self.block.txn is None
             self._ends_block = True
@@ -135,11 +140,11 @@ class Execution:
         if self._may_restart or self.executable.may_write:
             stream = self._all_at_once()
         else:
-            stream = self.executable.stream(self.x, to_the_end=to_the_end)
+            stream = self.executable.stream(self.exec_context, to_the_end=to_the_end)
         try:
-            async for batch in stream:
+            async for rows in stream:
                 block.check_lease()
-                yield batch
+                yield rows
             block.check_lease()
             self._is_exhausted = True
             if self._ends_block:

@@ -41,17 +41,17 @@ class Guard:
         self._job = self._context.job
         self._job.holds_locks = transactions.holds_locks
         self._task: asyncio.Task[Any] | None = None
-        self._cancelled: TxndbError | None = None
+        self._interrupt_reason: TxndbError | None = None
         """The reason for interrupting the running statement."""
-        self._pressed = False
+        self._task_was_cancelled = False
         """Whether the task was cancelled for that reason."""
-        self._cancels = 0
+        self._cancel_count_at_start = 0
         """The task's cancellation count before the statement began."""
-        self._late: TxndbError | None = None
+        self._pending_cancel: TxndbError | None = None
         """A cancel that arrived while nothing was running. It applies if a COPY or a query string continues."""
-        self._end: SessionTimeoutError | None = None
+        self._termination: SessionTimeoutError | None = None
         self._interrupt_batched: Callable[[TxndbError], None] | None = None
-        """This is set while the statement is in a batch, where it has no task."""
+        """The function that interrupts the statement while it is in a batch, where it has no task to cancel."""
         self._batched_timer: asyncio.TimerHandle | None = None
         self.batched_since_s = 0.0
         """The loop time at which that statement began, if it has a timeout."""
@@ -67,21 +67,23 @@ class Guard:
     @property
     def is_ending(self) -> bool:
         """Whether the session may run no more statements."""
-        return self._end is not None
+        return self._termination is not None
 
     def begin_batched(self, interrupt: Callable[[TxndbError], None]) -> None:
         """Begin a statement in a batch, which `interrupt` can end."""
-        self._late, self.began_us, self._interrupt_batched = None, self._wall_us(), interrupt
+        self._pending_cancel = None
+        self.began_us = self._wall_us()
+        self._interrupt_batched = interrupt
         self.batched_since_s = 0.0
-        if self._context.waits.statement_s and (bound := self.running_timeout()) is not None:
+        if self._context.timeouts.statement_s and (timeout := self.running_timeout()) is not None:
             loop = asyncio.get_running_loop()
-            self.batched_since_s, self._batched_timer = (
-                loop.time(),
-                loop.call_later(bound[0], interrupt, bound[1]),
-            )
+            left_s, error = timeout
+            self.batched_since_s = loop.time()
+            self._batched_timer = loop.call_later(left_s, interrupt, error)
 
     def end_batched(self) -> None:
-        self._interrupt_batched, self.ended_us = None, self._wall_us()
+        self._interrupt_batched = None
+        self.ended_us = self._wall_us()
         if self._batched_timer is not None:
             self._batched_timer.cancel()
             self._batched_timer = None
@@ -91,45 +93,48 @@ class Guard:
         work: Awaitable[T],
         since_s: float = 0.0,
         *,
-        goes_on: bool = False,
+        is_continuation: bool = False,
         new: Source | None = None,
         ends: bool = False,
     ) -> T:
-        """Run a statement in its tenant's turn, so that `cancel` and the timeouts can end it. When a statement
-        continues, `since_s` is its start in loop time. `goes_on` means that it is not the first statement of its query
-        string. `new` is the statement that `work` begins, which may be refused. `ends` means that `work` serves
-        the end of a transaction, which never waits."""
-        late = self._late
-        self._late = None
-        if not (since_s or goes_on):
-            late = None
+        """Run a statement in its tenant's turn, so that `cancel` and the timeouts can end it.
+
+        If `work` resumes a statement, `since_s` is the statement's start in loop time. `is_continuation` means that
+        the client's request began earlier, as for the second statement of a query string. `new` is the statement that
+        `work` begins, which may be refused under overload. `ends` means that `work` is part of ending a transaction,
+        so it never waits for its turn.
+        """
+        pending_error = self._pending_cancel
+        self._pending_cancel = None
+        if not (since_s or is_continuation):
+            pending_error = None
             self.began_us = self._wall_us()
-        late = self._end or late
+        pending_error = self._termination or pending_error
         is_behind = not self._scheduler.may_run(self._job.tenant)
         must_wait = is_behind and not ends
-        if must_wait and new is not None and late is None:
+        if must_wait and new is not None and pending_error is None:
             must_wait = not self._is_one_of(new, TRANSACTION_CONTROL)
-            late = self._refusal(new)
-        if late is not None:
+            pending_error = self._refusal(new)
+        if pending_error is not None:
             getattr(work, "close", lambda: None)()  # it will never be awaited
-            raise await self._transactions.failed(late)
+            raise await self._transactions.failed(pending_error)
         task = self._task = asyncio.current_task()
         assert task is not None
-        self._cancels = task.cancelling()
-        self._cancelled = None
-        waits = self._context.waits
-        timer = self._start_timer(since_s) if waits.statement_s or waits.transaction_s else None
+        self._cancel_count_at_start = task.cancelling()
+        self._interrupt_reason = None
+        timeouts = self._context.timeouts
+        timer = self._start_timer(since_s) if timeouts.statement_s or timeouts.transaction_s else None
         try:
             if is_behind and not must_wait and not self._has_started():
                 # If the BEGIN and ROLLBACK around a refusal were charged, retries would starve their tenant.
                 return await work
             return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
-            self._context.identity.withhold(failure)
+            self._context.identity.redact_error(failure)
             raise
         except asyncio.CancelledError:
-            error = self._cancelled
-            if error is None or not self._pressed:
+            error = self._interrupt_reason
+            if error is None or not self._task_was_cancelled:
                 raise
             task.uncancel()
             self._task = None  # the cleanup must not be interrupted
@@ -144,12 +149,13 @@ class Guard:
                 timer.cancel()
 
     def _start_timer(self, since_s: float) -> asyncio.TimerHandle | None:
-        bound = self.running_timeout(since_s)
-        if bound is None:
+        timeout = self.running_timeout(since_s)
+        if timeout is None:
             return None
-        timer = asyncio.get_running_loop().call_later(max(bound[0], 0.0), self.interrupt, bound[1])
-        if since_s and bound[0] <= 0:  # this part could finish before the timer fires
-            self.interrupt(bound[1])
+        left_s, error = timeout
+        timer = asyncio.get_running_loop().call_later(max(left_s, 0.0), self.interrupt, error)
+        if since_s and left_s <= 0:  # this part could finish before the timer fires
+            self.interrupt(error)
         return timer
 
     def _refusal(self, source: Source) -> OverloadedError | None:
@@ -184,19 +190,19 @@ class Guard:
     def running_timeout(self, since_s: float = 0.0) -> Bound | None:
         """Return the time left and the timeout error for a statement that began at loop time `since_s` (0: now)."""
         running_s = asyncio.get_running_loop().time() - since_s if since_s else 0.0
-        return self._context.waits.running(running_s, self._transaction_s())
+        return self._context.timeouts.running(running_s, self._transaction_age_s())
 
     def idle_timeout(self) -> Bound | None:
         """Return how long the session may stay idle, and the timeout error."""
-        waits = self._context.waits
-        if not waits.has_idle_timeout:
+        timeouts = self._context.timeouts
+        if not timeouts.has_idle_timeout:
             return None
-        return waits.idle(self._transactions.current is not None, self._transaction_s())
+        return timeouts.idle(self._transactions.current is not None, self._transaction_age_s())
 
-    def _transaction_s(self) -> float:
+    def _transaction_age_s(self) -> float:
         """Return the transaction's age in seconds, or 0 if there is no transaction timeout."""
         block = self._transactions.current
-        if block is None or not self._context.waits.transaction_s:
+        if block is None or not self._context.timeouts.transaction_s:
             return 0.0
         now_s = asyncio.get_running_loop().time()
         if not block.seen_s:
@@ -205,17 +211,16 @@ class Guard:
 
     def cancel(self, *, client_gone: bool = False) -> None:
         """Cancel the running statement with 57014 from another task, unless a commit in flight succeeds."""
-        error = (ClientGoneError if client_gone else QueryCanceledError)(
-            "canceling statement due to user request"
-        )
+        error_class = ClientGoneError if client_gone else QueryCanceledError
+        error = error_class("canceling statement due to user request")
         if not self.runs:
-            self._late = error
+            self._pending_cancel = error
         else:
             self.interrupt(error)
 
     def cancel_reason(self) -> TxndbError | None:
         """Return the cancel request or timeout that interrupts the statement, or None if its session is ending."""
-        error = self._cancelled
+        error = self._interrupt_reason
         return (
             None
             if error is None or isinstance(error, ClientGoneError) or error.code == SqlState.ADMIN_SHUTDOWN
@@ -228,24 +233,24 @@ class Guard:
 
     def end(self, error: SessionTimeoutError) -> None:
         """Fail the running statement and all later ones with `error`. Called from another task."""
-        self._end = error
+        self._termination = error
         self.interrupt(error)
 
     def interrupt(self, error: TxndbError) -> None:
         """Fail the running statement, if any, with `error`. Called from another task."""
         if self._interrupt_batched is not None:
             self._interrupt_batched(error)
-        elif self._task is not None and self._cancelled is None:
-            self._cancelled = error
-            self._pressed = False
+        elif self._task is not None and self._interrupt_reason is None:
+            self._interrupt_reason = error
+            self._task_was_cancelled = False
             self._cancel_repeatedly(self._task, error)
 
     def _cancel_repeatedly(self, task: asyncio.Task[Any], error: TxndbError) -> None:
         """Cancel the statement's task repeatedly until it ends. A commit in flight, its own or a separate one, defers
         the cancellation (M7); if that commit fails, the statement would otherwise be retried."""
-        if self._task is not task or self._cancelled is not error:
+        if self._task is not task or self._interrupt_reason is not error:
             return
-        if not self._transactions.is_sealed and task.cancelling() <= self._cancels:
-            self._pressed = True
+        if not self._transactions.is_sealed and task.cancelling() <= self._cancel_count_at_start:
+            self._task_was_cancelled = True
             task.cancel()
         task.get_loop().call_later(CANCEL_AGAIN_S, self._cancel_repeatedly, task, error)

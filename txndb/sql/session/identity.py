@@ -28,20 +28,20 @@ class Identity:
         self._functions = functions
         self._settings = settings
         self._permitted: dict[tuple[str, str], RoleDesc] = {}
-        self._acting: RoleDesc | None = None
-        self._path: list[str] = []
+        self._acting_role: RoleDesc | None = None
+        self._search_path: list[str] = []
 
     def permit(self, key: str, value: str | None) -> None:
         """Raise 42501 unless the session may set a parameter in `settings.GUARDED` to this value."""
         catalog = self._functions.catalog
-        may = self._functions.info.acl_checker(catalog)
+        acl_checker = self._functions.info.acl_checker(catalog)
         if key not in (ROLE, AUTHORIZATION):
-            if not may.superuser:
+            if not acl_checker.superuser:
                 raise sql_error(
                     SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set parameter "{key}"'
                 )
             return
-        if self._acting is not None:
+        if self._acting_role is not None:
             raise sql_error(
                 SqlState.INSUFFICIENT_PRIVILEGE,
                 f'cannot set parameter "{key}" within security-definer function',
@@ -51,47 +51,47 @@ class Identity:
         role = catalog.role(value)
         if role is None:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'role "{value}" does not exist')
-        if key == ROLE and not may.of(self.session_user.id).is_member(role.id):
+        if key == ROLE and not acl_checker.of(self.session_user.id).is_member(role.id):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set role "{value}"')
-        if key == AUTHORIZATION and role.id != self.login.id and not may.of(self.login.id).superuser:
+        if key == AUTHORIZATION and role.id != self.login.id and not acl_checker.of(self.login.id).superuser:
             raise sql_error(
                 SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set session authorization "{value}"'
             )
         self._permitted[key, value] = role
 
-    def take_settings(self) -> None:
+    def apply_settings(self) -> None:
         get = self._settings.get
         self.session_user = self._permitted.get((AUTHORIZATION, get(AUTHORIZATION)), self.login)
         self.outer_user = self._permitted.get((ROLE, get(ROLE)), self.session_user)
-        self._path = [part.strip().strip('"') for part in get("search_path").split(",")]
+        self._search_path = [part.strip().strip('"') for part in get("search_path").split(",")]
         self._functions.info.row_security = get("row_security") == "on"
-        self._publish()
+        self._update_session_info()
 
-    def _publish(self) -> None:
+    def _update_session_info(self) -> None:
         info = self._functions.info
-        user = self._acting or self.outer_user
+        user = self._acting_role or self.outer_user
         info.user = user.name
         info.role_id = user.id
         info.session_role_id = self.session_user.id
         info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security}"
-        info.search_along(tuple(user.name if part == "$user" else part for part in self._path if part))
+        info.search_along(tuple(user.name if part == "$user" else part for part in self._search_path if part))
 
     @contextmanager
     def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:
         """Switch the current user temporarily, to the owner of a function or of a table under maintenance."""
         role = (catalog or self._functions.catalog).role_or_database(role_id)
-        outer = self._acting
-        self._acting = role if isinstance(role, RoleDesc) else plain_role(role_id, "")
-        self._publish()
+        outer = self._acting_role
+        self._acting_role = role if isinstance(role, RoleDesc) else plain_role(role_id, "")
+        self._update_session_info()
         try:
             yield
         finally:
-            self._acting = outer
-            self._publish()
+            self._acting_role = outer
+            self._update_session_info()
 
-    def withhold(self, error: TxndbError) -> None:
+    def redact_error(self, error: TxndbError) -> None:
         """Remove an error's detail if it shows data that the current user may not read."""
         if error.shown is not None:
-            may = self._functions.info.acl_checker(self._functions.catalog.tracking(None))
-            if not may.may_see(*error.shown):
+            acl_checker = self._functions.info.acl_checker(self._functions.catalog.tracking(None))
+            if not acl_checker.may_see(*error.shown):
                 error.detail = ""

@@ -34,13 +34,14 @@ async def find_login(services: SqlServices, name: str) -> Login | None:
     if role is None:
         return None
     until_us = None if role.valid_until is None else role.valid_until + UNIX_EPOCH_US
+    memberships = AclChecker(catalog, 0, role.id).memberships
     return Login(
-        name,
-        Verifier.parse(role.verifier),
-        role.login,
-        role.superuser,
-        until_us,
-        until_us is not None and until_us < services.wall_us(),
-        frozenset(one.name for one in AclChecker(catalog, 0, role.id).memberships.values()),
-        role.connection_limit,
+        name=name,
+        verifier=Verifier.parse(role.verifier),
+        may_log_in=role.login,
+        superuser=role.superuser,
+        valid_until_us=until_us,
+        expired=until_us is not None and until_us < services.wall_us(),
+        member_of=frozenset(group.name for group in memberships.values()),
+        connection_limit=role.connection_limit,
     )

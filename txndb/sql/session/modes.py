@@ -27,7 +27,7 @@ async def open_block(
     """Run BEGIN outside a transaction."""
     transactions.current = _new_block(transactions, modes, params)
     _note_deferrable(transactions, modes.deferrable)
-    await _bind_past(transactions.current)
+    await _load_historical_catalog(transactions.current)
 
 
 def _note_deferrable(transactions: Transactions, deferrable: bool | None) -> None:
@@ -41,17 +41,17 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
     read_only = modes.read_only
     if read_only is None:
         read_only = context.reads_only
-    at = None
+    read_ts = None
     if modes.as_of is not None:
-        at = as_of_timestamp(context.services, context.env, modes.as_of, params)
+        read_ts = as_of_timestamp(context.services, context.env, modes.as_of, params)
         read_only = True
     age = transactions.take_age(read_only)
     return transactions.new_block(
-        explicit=True, read_only=read_only, age=age, at=at, isolation=modes.isolation
+        explicit=True, read_only=read_only, age=age, at=read_ts, isolation=modes.isolation
     )
 
 
-async def _bind_past(block: Block) -> None:
+async def _load_historical_catalog(block: Block) -> None:
     """Bind a historical transaction to the catalog as of its timestamp, from its first statement (rule S2)."""
     if block.snapshot is not None and block.snapshot.timestamp is not None:
         await block.current_catalog(past=True)
@@ -62,11 +62,13 @@ async def set_modes(
 ) -> None:
     """Change the modes of the current transaction, `block`, where PostgreSQL allows it."""
     _note_deferrable(transactions, modes.deferrable)
-    level = block.isolation
+    old_isolation = block.isolation
     if modes.isolation is not None:
         block.set_isolation(modes.isolation)
-    other_view = block.read_only and block.isolation != level  # one snapshot, or one per statement
-    if modes.as_of is None and modes.read_only in (None, block.read_only) and not other_view:
+    needs_new_view = (
+        block.read_only and block.isolation != old_isolation
+    )  # one snapshot, or one per statement
+    if modes.as_of is None and modes.read_only in (None, block.read_only) and not needs_new_view:
         return
     if block.started or block.savepoints:
         if modes.as_of is not None:
@@ -89,7 +91,7 @@ async def import_snapshot(transactions: Transactions, block: Block, identifier: 
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
     info = transactions.context.info
     sessions = (await info.sessions.survey()).sessions
-    exporter = next((one for one in sessions if identifier and identifier in one.snapshots), None)
+    exporter = next((session for session in sessions if identifier and identifier in session.snapshots), None)
     if exporter is None:
         hint = "The transaction that has exported a snapshot must still be open."
         raise sql_error(
@@ -97,19 +99,19 @@ async def import_snapshot(transactions: Transactions, block: Block, identifier: 
         )
     if exporter.database_id != info.database_id:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot import a snapshot from a different database")
-    at = Timestamp(exporter.snapshots[identifier])
-    made = transactions.new_block(explicit=True, read_only=True, at=at, isolation=block.isolation)
-    made.shared_snapshots = {"": at}
-    await _replace_block(transactions, block, made)
+    read_ts = Timestamp(exporter.snapshots[identifier])
+    new_block = transactions.new_block(explicit=True, read_only=True, at=read_ts, isolation=block.isolation)
+    new_block.shared_snapshots = {"": read_ts}
+    await _replace_block(transactions, block, new_block)
 
 
-async def _replace_block(transactions: Transactions, block: Block, made: Block) -> None:
-    made.explicit = block.explicit
-    made.start_settings = block.start_settings
-    made.seen_s = block.seen_s
-    transactions.current = made
+async def _replace_block(transactions: Transactions, block: Block, new_block: Block) -> None:
+    new_block.explicit = block.explicit
+    new_block.start_settings = block.start_settings
+    new_block.seen_s = block.seen_s
+    transactions.current = new_block
     await block.rollback()
-    await _bind_past(made)
+    await _load_historical_catalog(new_block)
 
 
 async def set_parameter(

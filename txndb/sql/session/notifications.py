@@ -47,7 +47,7 @@ class Notification(NamedTuple):
 class Listener(Protocol):
     """A receiver of notifications."""
 
-    def take(self, one: Notification) -> None:
+    def take(self, notification: Notification) -> None:
         """Receive a notification. This must not start or stop listening."""
 
 
@@ -57,14 +57,14 @@ class Notifications:
     def __init__(self, kv: KV) -> None:
         self._kv = kv
         self._listeners: dict[tuple[int, str], dict[Listener, None]] = {}
-        self.broadcast: Callable[[int, list[Notification]], None] = lambda database_id, sent: None
+        self.broadcast: Callable[[int, list[Notification]], None] = lambda database_id, notifications: None
         """Sends notifications to the other nodes."""
 
-    def must_reach_all(self, what: str) -> None:
+    def check_cluster_version(self, command: str) -> None:
         """Raise 0A000 while any node runs a release that does not forward notifications."""
         if self._kv.version_in_use < Since.NOTIFY:
             raise FeatureNotSupportedError(
-                f"{what} cannot be used before all members of the cluster run this release",
+                f"{command} cannot be used before all members of the cluster run this release",
                 hint="See txndb_cluster_version in /metrics.",
             )
 
@@ -79,18 +79,18 @@ class Notifications:
         if not listeners:
             self._listeners.pop((database_id, channel), None)
 
-    def send(self, database_id: int, sent: list[Notification]) -> None:
+    def send(self, database_id: int, notifications: list[Notification]) -> None:
         """Send notifications to the database's listeners on every node."""
-        self.deliver(database_id, sent)
-        self.broadcast(database_id, sent)
+        self.deliver(database_id, notifications)
+        self.broadcast(database_id, notifications)
 
-    def deliver(self, database_id: int, sent: Iterable[Notification]) -> None:
+    def deliver(self, database_id: int, notifications: Iterable[Notification]) -> None:
         """Deliver notifications to the listeners on this node."""
         if not self._listeners:
             return
-        for one in sent:
-            for listener in self._listeners.get((database_id, one.channel), ()):
-                listener.take(one)
+        for notification in notifications:
+            for listener in self._listeners.get((database_id, notification.channel), ()):
+                listener.take(notification)
 
 
 class Inbox:
@@ -107,23 +107,23 @@ class Inbox:
         """Called when `waiting` becomes non-empty."""
         self._notifications = notifications
 
-    def take(self, one: Notification) -> None:
+    def take(self, notification: Notification) -> None:
         """Receive a notification."""
         if len(self.waiting) >= WAITING_MAX:
             self.lost += 1
             return
-        self.waiting.append(one)
+        self.waiting.append(notification)
         if len(self.waiting) == 1 and self.on_arrival is not None:
             self.on_arrival()
 
     def queue_action(self, action: PendingAction, block: HasPendingNotifies | None) -> None:
         """Queue LISTEN, UNLISTEN or NOTIFY in a transaction, or apply it at once outside one."""
         if action[0] != "unlisten":
-            self._notifications.must_reach_all(action[0].upper())
+            self._notifications.check_cluster_version(action[0].upper())
         if block is None:
-            own = PendingNotifies(self)
-            own.add(action)
-            own.grant()
+            immediate = PendingNotifies(self)
+            immediate.add(action)
+            immediate.apply()
             return
         if block.pending_notifies is None:
             block.pending_notifies = PendingNotifies(self)
@@ -139,12 +139,12 @@ class Inbox:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "payload string too long")
         self.queue_action(("notify", channel, payload), cast(HasPendingNotifies | None, self.info.running))
 
-    def grant(self, pending_notifies: Iterable[PendingAction]) -> None:
+    def apply(self, actions: Iterable[PendingAction]) -> None:
         """Apply the actions of a committed transaction."""
-        sent: list[Notification] = []
-        for kind, channel, payload in pending_notifies:
+        notifications: list[Notification] = []
+        for kind, channel, payload in actions:
             if kind == "notify":
-                sent.append(Notification(self.info.backend_pid, channel, payload))
+                notifications.append(Notification(self.info.backend_pid, channel, payload))
             elif kind == "listen":
                 self.channels[channel] = None
                 self._notifications.begin(self.info.database_id, channel, self)
@@ -152,13 +152,13 @@ class Inbox:
                 for ended in [channel] if channel else list(self.channels):
                     self.channels.pop(ended, None)
                     self._notifications.end(self.info.database_id, ended, self)
-        if sent:
-            self._notifications.send(self.info.database_id, sent)
+        if notifications:
+            self._notifications.send(self.info.database_id, notifications)
 
     def close(self) -> None:
         """Stop listening at the end of the session."""
         self.on_arrival = None
-        self.grant([("unlisten", "", "")])
+        self.apply([("unlisten", "", "")])
 
 
 PendingAction = tuple[Literal["listen", "unlisten", "notify"], str, str]
@@ -168,34 +168,34 @@ PendingAction = tuple[Literal["listen", "unlisten", "notify"], str, str]
 class PendingNotifies:
     """The pending LISTEN, UNLISTEN and NOTIFY actions of one transaction."""
 
-    __slots__ = ("_inbox", "_made", "_sent")
+    __slots__ = ("_actions", "_inbox", "_queued_notifies")
 
     def __init__(self, inbox: Inbox) -> None:
         self._inbox = inbox
-        self._made: list[PendingAction] = []
-        self._sent: set[PendingAction] = set()
+        self._actions: list[PendingAction] = []
+        self._queued_notifies: set[PendingAction] = set()
 
     def __len__(self) -> int:
-        return len(self._made)
+        return len(self._actions)
 
     def add(self, action: PendingAction) -> None:
         """Queue an action, unless it is a duplicate notification."""
-        if len(self._made) >= PENDING_ACTIONS_MAX:
+        if len(self._actions) >= PENDING_ACTIONS_MAX:
             raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, "too many notifications in one transaction")
         if action[0] == "notify":
-            if action in self._sent:
+            if action in self._queued_notifies:
                 return
-            self._sent.add(action)
-        self._made.append(action)
+            self._queued_notifies.add(action)
+        self._actions.append(action)
 
     def back_to(self, count: int) -> None:
         """Drop all but the first `count` actions, for ROLLBACK TO SAVEPOINT."""
-        self._sent.difference_update(self._made[count:])
-        del self._made[count:]
+        self._queued_notifies.difference_update(self._actions[count:])
+        del self._actions[count:]
 
-    def grant(self) -> None:
+    def apply(self) -> None:
         """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they cover the whole transaction."""
-        self._inbox.grant(sorted(self._made, key=lambda action: action[0] == "notify"))
+        self._inbox.apply(sorted(self._actions, key=lambda action: action[0] == "notify"))
 
 
 class HasPendingNotifies(Protocol):

@@ -35,8 +35,8 @@ class FunctionParameters:
             return "on" if (context.reads_only if block is None else block.read_only) else "off"
         if key == "transaction_isolation":
             block = self._transactions.current
-            asked = block.isolation if block is not None else ""
-            return asked or context.settings.get("default_transaction_isolation")
+            requested = block.isolation if block is not None else ""
+            return requested or context.settings.get("default_transaction_isolation")
         if key == "transaction_deferrable":
             return context.settings.values.get(key) or context.settings.get(f"default_{key}")
         return context.settings.show(name)
@@ -44,9 +44,9 @@ class FunctionParameters:
     def described(self, name: str) -> tuple[str, str]:
         """Return a parameter's value and the value that RESET would give it, both in the base unit."""
         settings = self._context.settings
-        found = SETTINGS[name]
-        value = settings.get(name) if found.unit else self.show(name)
-        return value, settings.defaults.get(name, found.default)
+        parameter = SETTINGS[name]
+        value = settings.get(name) if parameter.unit else self.show(name)
+        return value, settings.defaults.get(name, parameter.default)
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
         """Run SET or SET LOCAL. SET LOCAL lasts for the transaction block, and has no lasting effect outside one."""
@@ -56,10 +56,10 @@ class FunctionParameters:
             return self._set_mode(key, TRANSACTION_PARAMETERS[key] if value is None else value)
         warn_if_misleading(key, value, self._context.locks.warn)
         if local and self._transactions.current is None:
-            once = Settings(settings.defaults)
-            once.permit = settings.permit
-            once.set(key, value)
-            return once.show(key)
+            scratch_settings = Settings(settings.defaults)
+            scratch_settings.permit = settings.permit
+            scratch_settings.set(key, value)
+            return scratch_settings.show(key)
         settings.set_for(key, value, local=local)
         self._transactions.settings_changed()
         return settings.show(key)

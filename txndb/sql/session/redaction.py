@@ -11,12 +11,12 @@ _PIECE: Final = re.compile(
     rf"{QUOTED_OR_COMMENT}|(?P<number>[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)|\$[0-9]++|{WORD}|{SPACE}++|."
 )
 _HIDDEN: Final = frozenset(("string", "number", "comment", "unclosed"))
-_OF_ROLE: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
+_ROLE_STATEMENT: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
 _MISQUOTED: Final = re.compile(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
 _BACKUP_SECRET: Final = re.compile(
     r'(\bencryption_(?:key|passphrase)\b"?)(?! ?= ?\?(?:[ ,;]|\Z)).+', re.IGNORECASE
 )
-_OF_BACKUP: Final = re.compile(
+_BACKUP_STATEMENT: Final = re.compile(
     r"(?:^|;)[ ?]*(?:backup|restore|show[ ?]+backups|create[ ?]+schedule)\b", re.IGNORECASE
 )
 FOLDED_CHARS_MAX: Final = 200_000
@@ -29,7 +29,7 @@ _ROWS: Final = re.compile(rf"(\bVALUES ?{_ROW})(?: ?, ?{_ROW})++(?:[^)]*+(?<=…
 _LONG_LIST: Final = re.compile(r"([(\[]\s*+\$?[0-9]++)(?:\s*+,\s*+\$?[0-9]++){50,}+")
 
 
-def _in_fingerprint(piece: Piece) -> str:
+def _fingerprint_piece(piece: Piece) -> str:
     if piece.kind not in _HIDDEN:
         return piece.text
     return " " if piece.text.startswith(("--", "/*")) else "$0"
@@ -39,21 +39,23 @@ def _printable(line: str) -> str:
     return line if line.isprintable() else "".join(c if c.isprintable() else "?" for c in line)
 
 
-def _masked(text: str) -> str:
+def _mask_constants(text: str) -> str:
     pieces = ("?" if piece.kind in _HIDDEN else piece.text for piece in find_pieces(_PIECE, text))
     return " ".join("".join(pieces).split())
 
 
 def for_log(text: str) -> str:
     """Return the text as one line without constants, comments or control characters."""
-    line = _masked(text)
-    is_of_role = _OF_ROLE.search(line)
-    is_of_backup = _OF_BACKUP.search(line)
-    if is_of_role or is_of_backup:  # A masked comment before a secret would pass for the masked secret.
-        line = _masked(without_comments(text))
-    if is_of_role:
+    line = _mask_constants(text)
+    is_role_statement = _ROLE_STATEMENT.search(line)
+    is_backup_statement = _BACKUP_STATEMENT.search(line)
+    if (
+        is_role_statement or is_backup_statement
+    ):  # A masked comment before a secret would pass for the masked secret.
+        line = _mask_constants(without_comments(text))
+    if is_role_statement:
         line = _MISQUOTED.sub(r"\1 ?", line)
-    if is_of_backup:
+    if is_backup_statement:
         line = _BACKUP_SECRET.sub(r"\1 ?", line)
     return _printable(line)
 
@@ -67,14 +69,14 @@ def fingerprint(text: str) -> str:
     """Return the text as pg_stat_statements shows it: one line without comments, with parameters for constants. Lists
     of constants after IN and ARRAY, and the rows of VALUES, are folded, so that their lengths make no difference."""
     logged = for_log(text)
-    if _OF_ROLE.search(logged) or (_OF_BACKUP.search(logged) and _BACKUP_SECRET.search(logged)):
+    if _ROLE_STATEMENT.search(logged) or (_BACKUP_STATEMENT.search(logged) and _BACKUP_SECRET.search(logged)):
         return logged
-    pieces = map(_in_fingerprint, find_pieces(_PIECE, text))
+    pieces = map(_fingerprint_piece, find_pieces(_PIECE, text))
     line = " ".join("".join(pieces).split()).rstrip("; ")
     line = _ROWS.sub(rf"\1 {_FOLDED}", _LIST.sub(rf"\1$0 {_FOLDED}", line))
     numbers: dict[object, int] = {}
 
-    def renumbered(found: re.Match[str]) -> str:
-        return f"${numbers.setdefault(found.start() if found[0] == '$0' else found[0], len(numbers) + 1)}"
+    def renumbered(match: re.Match[str]) -> str:
+        return f"${numbers.setdefault(match.start() if match[0] == '$0' else match[0], len(numbers) + 1)}"
 
     return _printable(_PARAMETER.sub(renumbered, line))

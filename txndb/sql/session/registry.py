@@ -18,7 +18,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT4, INT8, array_of
 from txndb.sqlstate import SqlState
 
-LOOK_AGAIN_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 
 
 class RegisteredSession(Protocol):
@@ -78,15 +78,15 @@ class Sessions:
         """Apply the weights and limits of the node's catalog to all sessions, if it has changed."""
         if catalog is not None and catalog.version != self._tenants_version:
             self._tenants_version = catalog.version
-            for one in self.here:
-                one.update_tenant(catalog.tracking(None))
+            for session in self.here:
+                session.update_tenant(catalog.tracking(None))
 
     def tenants(self) -> list[Tenant]:
-        return [one.tenant for one in self.here]
+        return [session.tenant for session in self.here]
 
     def states(self) -> list[SessionState]:
         """Return the states of this node's sessions."""
-        return [one.state() for one in self.here]
+        return [session.state() for session in self.here]
 
     async def survey(self) -> ClusterActivity:
         """Collect the activity of the whole cluster."""
@@ -94,10 +94,10 @@ class Sessions:
 
     def signal_here(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session on this node, and return whether it exists."""
-        found = [one for one in self.here if one.process_id == process_id]
-        for one in found:
-            one.signal(terminate=terminate)
-        return bool(found)
+        targets = [session for session in self.here if session.process_id == process_id]
+        for session in targets:
+            session.signal(terminate=terminate)
+        return bool(targets)
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session on any node, and return whether it exists."""
@@ -108,22 +108,22 @@ class Sessions:
     def has_stuck_request(self) -> bool:
         """Return whether a READ COMMITTED lock request has waited since the last call, about a second ago."""
         before = self._waiting
-        self._waiting = {one: request for one in self.here if (request := one.no_wound_request())}
-        return any(before.get(one) == request for one, request in self._waiting.items())
+        self._waiting = {session: request for session in self.here if (request := session.no_wound_request())}
+        return any(before.get(session) == request for session, request in self._waiting.items())
 
     async def end_deadlocks(self) -> None:
         """Raise 40P01 in the local deadlock victims that still wait on the same request."""
         waiting = self._waiting
         survey = await self.survey()
         victims = survey.deadlocked()
-        for one, request in waiting.items():
-            if one.process_id in victims and one.no_wound_request() == request:
-                others = ", ".join(map(str, survey.blocking()[one.process_id]))
-                detail = f"Process {one.process_id} waits for a row; blocked by process {others}."
-                one.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
+        for session, request in waiting.items():
+            if session.process_id in victims and session.no_wound_request() == request:
+                blockers = ", ".join(map(str, survey.blocking()[session.process_id]))
+                detail = f"Process {session.process_id} waits for a row; blocked by process {blockers}."
+                session.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
 
 
-def _signalling(*, terminate: bool) -> Callable[..., Any]:
+def _signal_function(*, terminate: bool) -> Callable[..., Any]:
     def signal(context: CatalogContext, process_id: int, wait_ms: int = 0) -> Any:
         info = context.info
 
@@ -146,20 +146,20 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
 
 async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     """Return False if the session's owner is unknown. Raise 42501 if the user may not signal that owner."""
-    may = context.info.acl_checker(context.catalog)
-    if may.superuser:
+    acl_checker = context.info.acl_checker(context.catalog)
+    if acl_checker.superuser:
         return True
     survey = await context.info.sessions.survey()
-    owners = [one.role_id for one in survey.sessions if one.process_id == process_id]
+    owners = [session.role_id for session in survey.sessions if session.process_id == process_id]
     for role_id in owners:
-        may.must_be_able_to_signal(role_id)
+        acl_checker.must_be_able_to_signal(role_id)
     return bool(owners)
 
 
 async def _has_ended(sessions: ClusterSessions, process_id: int, within_s: float) -> bool:
-    for _ in range(math.ceil(within_s / LOOK_AGAIN_S)):
-        await asyncio.sleep(min(within_s, LOOK_AGAIN_S))
-        if all(one.process_id != process_id for one in (await sessions.survey()).sessions):
+    for _ in range(math.ceil(within_s / POLL_INTERVAL_S)):
+        await asyncio.sleep(min(within_s, POLL_INTERVAL_S))
+        if all(session.process_id != process_id for session in (await sessions.survey()).sessions):
             return True
     return False
 
@@ -173,7 +173,7 @@ def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
 
 
 def session_functions() -> Iterator[CatalogFunction]:
-    f = partial(CatalogFunction, volatility="v")
-    yield f("pg_cancel_backend", (INT4,), BOOL, _signalling(terminate=False))
-    yield f("pg_terminate_backend", (INT4, INT8), BOOL, _signalling(terminate=True), optional=1)
-    yield f("pg_blocking_pids", (INT4,), array_of(INT4), _blocking_pids)
+    volatile = partial(CatalogFunction, volatility="v")
+    yield volatile("pg_cancel_backend", (INT4,), BOOL, _signal_function(terminate=False))
+    yield volatile("pg_terminate_backend", (INT4, INT8), BOOL, _signal_function(terminate=True), optional=1)
+    yield volatile("pg_blocking_pids", (INT4,), array_of(INT4), _blocking_pids)

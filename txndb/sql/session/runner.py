@@ -59,13 +59,15 @@ class QueryRunner:
     def run(
         self, source: Source, params: Sequence[object], block: Block | None, destination: Destination[T]
     ) -> Awaitable[T]:
-        """Run a statement in `block`, or in a transaction of its own, and return what the destination makes of it."""
+        """Run a statement in `block`, or in a transaction of its own, and return the destination's result."""
         if block is not None:
             return self._run_in(source, params, destination, block)
-        return self._run_alone(source, params, destination)
+        return self._run_autocommit(source, params, destination)
 
-    async def _run_alone(self, source: Source, params: Sequence[object], destination: Destination[T]) -> T:
-        work = partial(self._run_in, source, params, destination, is_own=True)
+    async def _run_autocommit(
+        self, source: Source, params: Sequence[object], destination: Destination[T]
+    ) -> T:
+        work = partial(self._run_in, source, params, destination, owns_block=True)
         read_only: bool | None = self._context.services.plans.get(source.text)
         if read_only is None:
             node = self._planner.node(source)
@@ -82,11 +84,12 @@ class QueryRunner:
         destination: Destination[T],
         block: Block,
         *,
-        is_own: bool = False,
+        owns_block: bool = False,
         historical: tuple[Catalog, Executable] | None = None,
     ) -> T:
-        """Run a statement in `block`. `is_own` means that the block exists for this statement alone. `historical` has
-        the catalog and the plan if it is the snapshot of AS OF SYSTEM TIME."""
+        """Run a statement in `block`. `owns_block` means that the block exists for this statement alone. If the block
+        is the snapshot of AS OF SYSTEM TIME, `historical` has the catalog and the plan as of that time.
+        """
         context = self._context
         try:
             if block.catalog is None:
@@ -105,9 +108,9 @@ class QueryRunner:
         if historical is None:
             if (as_of := executable.plan.as_of) is not None:
                 if block.explicit:
-                    raise _as_of_in_block(as_of)
+                    raise _as_of_in_block_error(as_of)
                 return await self._run_as_of(as_of, source, params, destination, executable)
-            if not executable.read_only and is_own and block.txn is None and not context.reads_only:
+            if not executable.read_only and owns_block and block.txn is None and not context.reads_only:
                 raise _NeedsWriteTransactionError
         columns = check_described_columns(executable, source)
         source.plan = executable.plan
@@ -115,11 +118,13 @@ class QueryRunner:
             await self.materialize(block)
         # A statement whose rows are read after this call needs a context of its own.
         reuse = executable.is_by_key and not executable.may_be_long and not destination.reads_on_demand
-        x = context.exec_context(block, catalog, (), reuse=reuse)
+        exec_context = context.exec_context(block, catalog, (), reuse=reuse)
         values = source.values(executable, params, context.env)
-        execution = Execution(self._transactions, block, executable, x, values, executes=destination.executes)
+        execution = Execution(
+            self._transactions, block, executable, exec_context, values, executes=destination.executes
+        )
         execution.columns = columns
-        execution.owns_block = is_own
+        execution.owns_block = owns_block
         outcome = await destination.receive(execution)
         block.check_lease()
         return outcome
@@ -144,52 +149,57 @@ class QueryRunner:
         env = self._context.env
         if current is None:
             values = [*params, *(literal.value for literal in source.literals)]
-            at = await query_timestamp(services, env, as_of, values, ())
+            read_ts = await query_timestamp(services, env, as_of, values, ())
         else:
-            at = await query_timestamp(
+            read_ts = await query_timestamp(
                 services, env, as_of, source.values(current, params, env), current.plan.relations
             )
         try:
-            block, catalog, past = await self._planned_at(at, source)
+            block, catalog, executable = await self._plan_at(read_ts, source)
         except SqlError:
             if not allows_later_timestamp(as_of):
                 raise
             # The objects that it names are newer than the data of the local replicas.
-            block, catalog, past = await self._planned_at(make_timestamp(trusted_now_us(services)), source)
-        work = partial(self._run_in, source, params, destination, is_own=True, historical=(catalog, past))
+            block, catalog, executable = await self._plan_at(make_timestamp(trusted_now_us(services)), source)
+        work = partial(
+            self._run_in, source, params, destination, owns_block=True, historical=(catalog, executable)
+        )
         return await self._transactions.run_once(block, work)
 
-    async def _described_as_of(self, source: Source, error: SqlError) -> Executable:
+    async def _describe_as_of(self, source: Source, error: SqlError) -> Executable:
         """Plan a historical query that names objects dropped since. For any other query, raise `error`."""
         as_of = self._as_of_expression(source)
         if not isinstance(as_of, ast.Literal):
             raise error
-        at = as_of_timestamp(self._context.services, self._context.env, as_of, ())
-        return (await self._planned_at(at, source))[2]
+        read_ts = as_of_timestamp(self._context.services, self._context.env, as_of, ())
+        return (await self._plan_at(read_ts, source))[2]
 
-    async def _planned_at(self, at: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
-        block = self._transactions.new_block(read_only=True, at=at)
+    async def _plan_at(self, read_ts: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
+        block = self._transactions.new_block(read_only=True, at=read_ts)
         catalog = await block.current_catalog(past=True)
         return block, catalog, await interruptible(partial(self._planner.executable, catalog, source, block))
 
     # --- statements that are prepared, or read in parts
 
-    async def describe(self, made: PreparedStatement, source: Source) -> None:
-        """Find a prepared statement's parameter types and result columns. `source` is the statement's own, or for
-        DECLARE and EXPLAIN that of the inner statement, whose columns are not the statement's."""
-        itself = source is made.source
-        with reading(self._context.services, self._transactions.current) as used:
+    async def describe(self, prepared: PreparedStatement, source: Source) -> None:
+        """Find a prepared statement's parameter types and result columns. For DECLARE and EXPLAIN, `source` is the
+        inner statement, which supplies only the parameter types.
+        """
+        is_whole_statement = source is prepared.source
+        with reading(self._context.services, self._transactions.current) as block:
             try:
-                _, found = await self._planner.planned(source, used)
+                _, executable = await self._planner.planned(source, block)
             except SqlError as error:
                 if error.code == SqlState.INSUFFICIENT_PRIVILEGE:
-                    plan = await self._planner.described(source, used)
-                    made.describe(plan.param_types, column_infos(plan.output) if itself else None)
+                    plan = await self._planner.plan_for_describe(source, block)
+                    prepared.describe(
+                        plan.param_types, column_infos(plan.output) if is_whole_statement else None
+                    )
                     return
-                found = await self._described_as_of(source, error)
-            made.describe(found.param_types, columns_of(found) if itself else None)
-            if itself and found.plan.as_of is None:
-                self._planner.keep(source, found)  # the plan is the same for the inferred types
+                executable = await self._describe_as_of(source, error)
+            prepared.describe(executable.param_types, columns_of(executable) if is_whole_statement else None)
+            if is_whole_statement and executable.plan.as_of is None:
+                self._planner.cache_plan(source, executable)  # the plan is the same for the inferred types
 
     async def open_portal(self, portal: Portal, block: Block | None, max_rows: int = 0) -> None:
         """Start a portal's statement. Without a block it runs only until it has `max_rows` rows, as a Sync follows."""
@@ -210,7 +220,7 @@ class QueryRunner:
         await self._queries.materialize(block)
 
 
-def _as_of_in_block(as_of: ast.Expr) -> FeatureNotSupportedError:
+def _as_of_in_block_error(as_of: ast.Expr) -> FeatureNotSupportedError:
     return FeatureNotSupportedError(
         "AS OF SYSTEM TIME on a statement inside a transaction block",
         hint="Begin the block with BEGIN AS OF SYSTEM TIME.",

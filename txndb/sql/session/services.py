@@ -37,10 +37,10 @@ from txndb.txn.tracing import Span
 from txndb.versions import RELEASE
 
 PROCESSES_MAX: Final = (1 << 20) - 1
-NODES_TOLD_APART: Final = 1 << 11
+PROCESS_ID_NODES: Final = 1 << 11
 PLANS_CACHED: Final = 1024
 PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
-"""The total length of the texts whose plans are cached. A plan with many parameters takes 100 times its text."""
+"""The total length of the texts whose plans are cached. A plan with many parameters is 100 times as large."""
 PLAN_TEXT_LIGHT: Final = 1024
 """Plans of shorter texts are bounded by their number alone."""
 SYNTAX_CACHE_SIZE: Final = 512
@@ -85,7 +85,7 @@ class NoAdmin:
     @property
     def control(self) -> ClusterControl:
         """Refuse, because there is no cluster."""
-        raise FeatureNotSupportedError("this server is no node of a cluster")
+        raise FeatureNotSupportedError("this server is not a node of a cluster")
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
         """Do nothing, because the index had no ranges."""
@@ -96,7 +96,7 @@ class NoAdmin:
 
     async def open_location(self, address: str) -> Location:
         """Refuse, because there is no cluster."""
-        raise FeatureNotSupportedError("this server has no place for backups")
+        raise FeatureNotSupportedError("this server cannot open backup locations")
 
     async def split(self, key: bytes) -> None:
         """Refuse, because there is no cluster."""
@@ -218,11 +218,11 @@ class SqlServices:
         self.ids = IdAllocator(kv)
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
-        """(text, parameter types, role, …) -> Executable."""
+        """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
         self.syntax = Cache(SYNTAX_CACHE_SIZE)
-        """text -> list of statements."""
+        """The parsed statements of each text."""
         self.normalized = Cache(SYNTAX_CACHE_SIZE)
-        """text -> its normal form."""
+        """The normalized form of each text."""
         self.host = host if host is not None else SingleNodeHost()
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
@@ -239,13 +239,13 @@ class SqlServices:
     def new_process_id(self) -> int:
         """Return a process id that is unique in the cluster: 11 bits for the node and 20 for the session."""
         self._sessions_begun = self._sessions_begun % PROCESSES_MAX + 1
-        return self.host.node % NODES_TOLD_APART * (PROCESSES_MAX + 1) + self._sessions_begun
+        return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self._sessions_begun
 
     def parsed(self, sql: str) -> list[ast.Statement]:
         """Return the statements of a text. Short texts are cached."""
-        found: list[ast.Statement] | None = self.syntax.get(sql)
-        if found is None:
-            found = parse(sql)
+        statements: list[ast.Statement] | None = self.syntax.get(sql)
+        if statements is None:
+            statements = parse(sql)
             if len(sql) <= SYNTAX_TEXT_MAX:
-                self.syntax.put(sql, found)
-        return found
+                self.syntax.put(sql, statements)
+        return statements

@@ -38,7 +38,7 @@ from txndb.sql.session.context import SessionContext
 from txndb.sql.session.destinations import ToResult
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.parameters import FunctionParameters
-from txndb.sql.session.planning.planner import Planner, columns_of, must_fit, only
+from txndb.sql.session.planning.planner import Planner, check_same_columns, columns_of, single_statement
 from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_source
 from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.portal_registry import OpenQueries
@@ -137,10 +137,10 @@ class Session:
 
     def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
         """Queue a notice for the client, unless `client_min_messages` suppresses it."""
-        wanted = self.context.settings.get("client_min_messages")
+        min_level = self.context.settings.get("client_min_messages")
         if (
             severity != "INFO"
-            and MESSAGE_LEVELS[severity.lower().replace("debug", "debug1")] < MESSAGE_LEVELS[wanted]
+            and MESSAGE_LEVELS[severity.lower().replace("debug", "debug1")] < MESSAGE_LEVELS[min_level]
         ):
             return
         self.notices.append(Notice(severity, sqlstate, message, detail, hint))
@@ -196,7 +196,7 @@ class Session:
         source = make_source(self.services, sql, lift=not params)
         if self._submitter.accepts(source) and (result := await self._submitter.run(params)):
             return result
-        return await self._guarded(self._run(source, params), source)
+        return await self._run_guarded(self._run(source, params), source)
 
     def can_batch(self, prepared_name: str) -> bool:
         """Whether a prepared statement may run in a batch. If so, `submit` starts it."""
@@ -217,7 +217,7 @@ class Session:
             return False
 
     def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
-        """Start the statement that was just found fit for a batch, and call `on_done` later. If this returns False, or
+        """Start the statement that `can_batch` has just accepted, and call `on_done` later. If this returns False, or
         the outcome is None, the caller's next request must be to run the statement as usual."""
         return self._submitter.submit(params, on_done)
 
@@ -268,11 +268,11 @@ class Session:
         self.backend_status.query = sql
         return self.guard.run(self._run(source, ()), new=source)
 
-    def _guarded(
+    def _run_guarded(
         self, work: Coroutine[Any, Any, Result], source: Source, since_s: float = 0.0
     ) -> Awaitable[Result]:
-        """Run a statement that may have been in a batch before."""
-        if self._submitter.left is None:
+        """Run a statement under the guard. If it has left a batch, it keeps its start time and age."""
+        if self._submitter.unbatched is None:
             return self.guard.run(work, since_s, new=source)
         return self._submitter.run_alone(work)
 
@@ -283,7 +283,7 @@ class Session:
         began_us = self.services.wall_us()
         try:
             if block is not None and block.failed:
-                self._refuse_failed(source)
+                self._check_allowed_after_failure(source)
             result = await self.dispatch(source, params, block)
             return result
         except TxndbError as error:
@@ -292,12 +292,12 @@ class Session:
                 raise
             raise await self.transactions.failed(error) from None
         except RecursionError:
-            deep = sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
-            raise (deep if block is None else await self.transactions.failed(deep)) from None
+            too_deep = sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
+            raise (too_deep if block is None else await self.transactions.failed(too_deep)) from None
         finally:
-            self._count(source, began_us, result)
+            self._record_statistics(source, began_us, result)
 
-    def _count(self, source: Source, began_us: int, result: Result | None) -> None:
+    def _record_statistics(self, source: Source, began_us: int, result: Result | None) -> None:
         """Record a statement in the node's statistics. It has no result if it failed."""
         counts = self.context.end_statement(
             source.text, source.plan, self.services.wall_us() - began_us, failed=result is None
@@ -335,7 +335,7 @@ class Session:
         finally:
             del self.notices[notice_count:]
 
-    def _refuse_failed(self, source: Source) -> None:
+    def _check_allowed_after_failure(self, source: Source) -> None:
         if not isinstance(self.planner.parse(source)[0], ast.Rollback | ast.RollbackTo | ast.Commit):
             raise InFailedTransactionError(_ABORTED)
 
@@ -355,9 +355,9 @@ class Session:
                 since_s = asyncio.get_running_loop().time()
                 source, statements = await self.guard.run(interruptible(partial(self._parse_simple, sql)))
             if statements is None or len(statements) == 1:
-                yield await self._guarded(self._last(source), source, since_s)
+                yield await self._run_guarded(self._run_last(source), source, since_s)
             elif statements:
-                async for result in self._script(sql, statements, since_s):
+                async for result in self._run_script(sql, statements, since_s):
                     yield result
             else:
                 await self.guard.run(transactions.commit_implicit(), ends=True)
@@ -371,42 +371,44 @@ class Session:
             if self.queries.portals and not transactions.in_block:
                 self.queries.end()
 
-    async def _last(self, source: Source) -> Result:
+    async def _run_last(self, source: Source) -> Result:
         """Run the last statement of a query string. The implicit transaction commits before the result is returned, or
         at the end of its COPY, so that the client never sees a false success."""
         result = await self._run(source, ())
-        if self.transactions.in_batch:
-            goes_on = result.copy or result.rest
-            if goes_on is None:
+        if self.transactions.in_implicit:
+            unfinished = result.copy or result.rest
+            if unfinished is None:
                 await self.transactions.commit_implicit()
             else:
-                goes_on.then = self.transactions.commit_implicit
+                unfinished.then = self.transactions.commit_implicit
         return result
 
     def _parse_simple(self, sql: str) -> tuple[Source, list[ast.Statement] | None]:
-        """Return the source of a query string and its statements, or None for these if it is one with a cached plan."""
+        """Return a query string's source and parsed statements. The statements are None if a plan is cached."""
         source = make_source(self.services, sql, lift=True)
         return source, self.planner.parse(source) if self.services.plans.get(source.text) is None else None
 
-    async def _script(
+    async def _run_script(
         self, sql: str, statements: list[ast.Statement], since_s: float
     ) -> AsyncIterator[Result]:
         """Run several statements in one implicit transaction, unless they control transactions themselves. The first
         statement's time counts from `since_s`, as for `Guard.run`."""
         for node in statements:
             source = Source(sql[node.pos - 1 : node.end], node=node)
-            control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
-            if self.transactions.current is None and not control:
+            is_transaction_control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
+            if self.transactions.current is None and not is_transaction_control:
                 self.transactions.open_implicit()
-            turn = self._in_turn(source, last=node is statements[-1])
+            work = self._run_script_statement(source, last=node is statements[-1])
             is_first = node is statements[0]
-            yield await self.guard.run(turn, since_s, goes_on=not is_first, new=source if is_first else None)
+            yield await self.guard.run(
+                work, since_s, is_continuation=not is_first, new=source if is_first else None
+            )
             since_s = 0.0
 
-    async def _in_turn(self, source: Source, *, last: bool) -> Result:
+    async def _run_script_statement(self, source: Source, *, last: bool) -> Result:
         """Run one statement of a script, after yielding to the node's other work and to cancel requests."""
         await asyncio.sleep(0)
-        return await (self._last(source) if last else self._run(source, ()))
+        return await (self._run_last(source) if last else self._run(source, ()))
 
     # --- the extended protocol: prepared statements
 
@@ -414,11 +416,11 @@ class Session:
         """Parse and plan a statement under a name ("" is replaced each time)."""
         try:
             ends = len(sql) < 12 and sql.rstrip("; ").upper() in ("COMMIT", "END", "ROLLBACK")
-            made = await self.guard.run(self._prepare(name, sql, param_oids), ends=ends)
+            prepared = await self.guard.run(self._prepare(name, sql, param_oids), ends=ends)
         except TxndbError as error:
             raise await self.transactions.failed(error) from None
-        self.prepared.by_message[name] = made
-        return made
+        self.prepared.by_message[name] = prepared
+        return prepared
 
     def prepare_cached(self, sql: str, param_oids: Sequence[int]) -> PreparedStatement | None:
         """Prepare the unnamed statement at once if its syntax and plan are cached, and otherwise return None."""
@@ -427,13 +429,13 @@ class Session:
         if not statements or self.guard.is_ending or (block is not None and block.failed):
             return None
         source = Source(sql, statements[0], kinds=tuple(param_oids), client_params=True)
-        found = self.planner.describable_plan(source, block)
-        if found is None:
+        executable = self.planner.describable_plan(source, block)
+        if executable is None:
             return None
-        made = self.prepared.by_message[""] = PreparedStatement("", source)
-        made.made_us = self.env.now_us()
-        made.describe(found.param_types, columns_of(found))
-        return made
+        prepared = self.prepared.by_message[""] = PreparedStatement("", source)
+        prepared.created_us = self.env.now_us()
+        prepared.describe(executable.param_types, columns_of(executable))
+        return prepared
 
     async def _prepare(self, name: str, sql: str, param_oids: Sequence[int]) -> PreparedStatement:
         if name and self.is_prepared(name):
@@ -446,29 +448,29 @@ class Session:
         if not statements:
             source.empty = True
             return PreparedStatement(name, source)
-        only(source, statements)
+        single_statement(source, statements)
         return await self.describe(PreparedStatement(name, source))
 
-    async def describe(self, made: PreparedStatement) -> PreparedStatement:
+    async def describe(self, prepared: PreparedStatement) -> PreparedStatement:
         """Find a prepared statement's parameter types and result columns."""
-        source = made.source
-        made.made_us = self.env.now_us()
+        source = prepared.source
+        prepared.created_us = self.env.now_us()
         node = self.planner.node(source)
         block = self.transactions.current
         if block is not None and block.failed:
-            self._refuse_failed(source)
+            self._check_allowed_after_failure(source)
         if isinstance(node, (*PLANNED, CallProcedure)):
-            await self.runner.describe(made, source)
+            await self.runner.describe(prepared, source)
         elif isinstance(node, ast.DeclareCursor):
-            await self.runner.describe(made, inner_source(node, source))
+            await self.runner.describe(prepared, inner_source(node, source))
         elif isinstance(node, ast.Explain) and not isinstance(node.statement, ast.Execute):
-            await self.runner.describe(made, inner_source(node, source))
-            made.set_described(self.utilities.columns(self, node))
+            await self.runner.describe(prepared, inner_source(node, source))
+            prepared.set_described(self.utilities.columns(self, node))
         else:
-            made.set_described(self.utilities.columns(self, node))
-            made.param_types = tuple(t for t in source.param_types if t is not None)
-            made.param_oids = tuple(t.oid for t in made.param_types)
-        return made
+            prepared.set_described(self.utilities.columns(self, node))
+            prepared.param_types = tuple(type_ for type_ in source.param_types if type_ is not None)
+            prepared.param_oids = tuple(type_.oid for type_ in prepared.param_types)
+        return prepared
 
     def is_prepared(self, name: str) -> bool:
         """Whether there is a prepared statement of that name; DEALLOCATE and DISCARD end them, too."""
@@ -481,17 +483,17 @@ class Session:
     # --- the extended protocol: portals
 
     def current_names(self) -> AbstractAsyncContextManager[object]:
-        """Inside it, `env` looks names up in the catalog that the next statement would use."""
-        return self.context.looking(self.transactions.current)
+        """Return a context in which `env` looks up names in the catalog that the next statement would use."""
+        return self.context.using_newest_catalog(self.transactions.current)
 
     def bind(self, portal: str, prepared_name: str, params: Sequence[object] = ()) -> Portal:
         """Create a portal over a prepared statement, with parameters in internal representation."""
         prepared = self.prepared.by_message.get(prepared_name)
         if prepared is None:
-            named = f'prepared statement "{prepared_name}" does not exist'
+            message = f'prepared statement "{prepared_name}" does not exist'
             raise sql_error(
                 SqlState.INVALID_SQL_STATEMENT_NAME,
-                named if prepared_name else "unnamed prepared statement does not exist",
+                message if prepared_name else "unnamed prepared statement does not exist",
             )
         if len(params) != len(prepared.param_oids):
             raise sql_error(
@@ -505,24 +507,29 @@ class Session:
             prepared.set_described(self.utilities.columns(self, prepared.source.node))
         block = self.transactions.current
         depth = len(block.savepoints) if block is not None else 0
-        made = self.queries.portals[portal] = Portal(portal, prepared, params, depth)
-        return made
+        new_portal = self.queries.portals[portal] = Portal(portal, prepared, params, depth)
+        return new_portal
 
     def cursor(self, name: str) -> Cursor | None:
         """A cursor of DECLARE, or a portal that FETCH has read."""
         return self.queries.cursors.get(name)
 
     async def run_portal(self, portal: str, max_rows: int = 0, *, final: bool = False) -> Result:
-        """Run or resume a portal. `final` means that a Sync follows at once, so a statement that is alone in its batch
-        can commit and be retried here. Any other statement joins the batch's transaction."""
-        found = self.queries.portal(portal)
-        if found is None and portal in self.queries.cursors:
+        """Run or resume a portal. `final` means that a Sync follows at once, so the only statement of a pipeline can
+        commit and be retried here. Any other statement joins the pipeline's implicit transaction.
+        """
+        open_portal = self.queries.portal(portal)
+        if open_portal is None and portal in self.queries.cursors:
             return await self.guard.run(self._run_cursor(portal, max_rows))
-        if found is None:
+        if open_portal is None:
             raise sql_error(SqlState.INVALID_CURSOR_NAME, f'portal "{portal}" does not exist')
-        self.backend_status.query = found.prepared.source.text
-        work = self._run_portal(found, max_rows, final)
-        return await (self.guard.run(work) if found.readable else self._guarded(work, found.prepared.source))
+        self.backend_status.query = open_portal.prepared.source.text
+        work = self._run_portal(open_portal, max_rows, final=final)
+        return await (
+            self.guard.run(work)
+            if open_portal.readable
+            else self._run_guarded(work, open_portal.prepared.source)
+        )
 
     async def _run_cursor(self, name: str, max_rows: int) -> Result:
         if self.status == "E":
@@ -537,9 +544,9 @@ class Session:
         if source.empty:
             return Result("")
         if portal.block is not None and portal.block.failed:
-            self._refuse_failed(source)
+            self._check_allowed_after_failure(source)
         if portal.readable:
-            return await self._read_on(portal, max_rows)
+            return await self._read_more(portal, max_rows)
         if portal.done:
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{portal.name}" cannot be run anymore'
@@ -553,10 +560,10 @@ class Session:
                 first = await self._read_first(portal, max_rows)
                 return first
             finally:
-                self._count(source, self.guard.began_us, first)
+                self._record_statistics(source, self.guard.began_us, first)
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
-            must_fit(self.utilities.columns(self, node), portal.columns)
+            check_same_columns(self.utilities.columns(self, node), portal.columns)
         # The portal keeps the rows beyond a limit, so they cannot be streamed.
         streams = self.to_client.streams
         self.to_client.streams = streams and not max_rows
@@ -578,14 +585,14 @@ class Session:
         try:
             block = self.transactions.current
             if block is not None and block.failed:
-                self._refuse_failed(portal.prepared.source)
+                self._check_allowed_after_failure(portal.prepared.source)
             await self.runner.open_portal(portal, block, max_rows)
-            return await self._read_on(portal, max_rows)
+            return await self._read_more(portal, max_rows)
         except TxndbError as error:
             self.planner.locate(portal.prepared.source, error)
             raise await self.transactions.failed(error) from None
 
-    async def _read_on(self, portal: Portal, max_rows: int) -> Result:
+    async def _read_more(self, portal: Portal, max_rows: int) -> Result:
         try:
             await portal.read(max_rows)
         except TxndbError as error:
@@ -599,7 +606,7 @@ class Session:
         self.queries.close_portal(name)
 
     async def sync(self) -> None:
-        """End an extended batch, and commit its implicit transaction if no message has failed."""
+        """End a pipeline of extended messages, and commit its implicit transaction if no message has failed."""
         transactions = self.transactions
         try:
             if transactions.current is not None and not transactions.in_block:

@@ -19,7 +19,7 @@ from txndb.sqlstate import SqlState
 _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
 
 
-def _zone(value: str) -> str:
+def _normalize_zone(value: str) -> str:
     if _HOURS.match(value):  # a number means hours east, unlike the offset in a zone's name
         seconds = round(float(value) * 3600)
         if abs(seconds) <= 168 * 3600:
@@ -27,19 +27,21 @@ def _zone(value: str) -> str:
     return session_zone(value).name
 
 
-def _encoding(value: str) -> str:
+def _normalize_encoding(value: str) -> str:
     if re.sub(r"[^a-z0-9]", "", value.lower()) == "sqlascii":
         return "SQL_ASCII"
-    found = find_encoding(value)
-    if found is None:
+    encoding = find_encoding(value)
+    if encoding is None:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "client_encoding": "{value}"'
         )
-    if not found.codec:
+    if not encoding.codec:
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, f"client_encoding {found.name} is not supported", hint="Use UTF8."
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"client_encoding {encoding.name} is not supported",
+            hint="Use UTF8.",
         )
-    return found.name
+    return encoding.name
 
 
 _DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
@@ -52,14 +54,14 @@ _DATE_ORDERS: Final = {
 
 def _date_style(value: str, before: str) -> str:
     """Parse a date style and field order. A part that is not given keeps its value from `before`."""
-    given = {word.strip().lower() for word in value.split(",")}
-    styles = {_DATE_STYLES[word] for word in given if word in _DATE_STYLES}
-    orders = {_DATE_ORDERS[word] for word in given if word in _DATE_ORDERS}
-    if len(styles) > 1 or len(orders) > 1 or given - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
+    words = {word.strip().lower() for word in value.split(",")}
+    styles = {_DATE_STYLES[word] for word in words if word in _DATE_STYLES}
+    orders = {_DATE_ORDERS[word] for word in words if word in _DATE_ORDERS}
+    if len(styles) > 1 or len(orders) > 1 or words - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "DateStyle": "{value}"'
         )
-    style, order = ("ISO, MDY" if "default" in given else before).split(", ")
+    style, order = ("ISO, MDY" if "default" in words else before).split(", ")
     return f"{min(styles, default=style)}, {min(orders, default='DMY' if 'German' in styles else order)}"
 
 
@@ -87,13 +89,13 @@ def _rule_names(value: str) -> str | None:
 
 _LOCALES: Final = ("lc_messages", "lc_monetary", "lc_numeric", "lc_time")
 _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
-    "client_encoding": _encoding,
+    "client_encoding": _normalize_encoding,
     "default_table_access_method": {"heap": "heap"}.get,
     "default_tablespace": {"": "", "pg_default": "pg_default"}.get,
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
     "password_encryption": lambda _: "scram-sha-256",
-    "timezone": _zone,
+    "timezone": _normalize_zone,
     "txndb.disabled_rules": _rule_names,
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),
 }
@@ -105,12 +107,16 @@ _UNSUPPORTED: Final = (
     ("default_with_oids", "on"),
     ("transform_null_equals", "on"),
 )
-_REPORTED: Final = [one.name for one in SETTINGS.values() if "reported" in one.context]
+_REPORTED: Final = [parameter.name for parameter in SETTINGS.values() if "reported" in parameter.context]
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
-GUARDED: Final = (ROLE, AUTHORIZATION, *(key for key, one in SETTINGS.items() if "superuser" in one.context))
+GUARDED: Final = (
+    ROLE,
+    AUTHORIZATION,
+    *(key for key, parameter in SETTINGS.items() if "superuser" in parameter.context),
+)
 """The parameters that need a permission check."""
-TENANT_SETTINGS: Final = tuple(key for key, one in SETTINGS.items() if "tenant" in one.context)
+TENANT_SETTINGS: Final = tuple(key for key, parameter in SETTINGS.items() if "tenant" in parameter.context)
 """The weights and limits of roles and databases (`tenants`)."""
 
 
@@ -133,14 +139,14 @@ def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]
         warn(warning("settings", "locales", f"{key} = {value}"))
 
 
-def _changeable(name: str) -> Parameter | None:
+def _settable_parameter(name: str) -> Parameter | None:
     """Return a parameter that sessions may set, or None for a custom one, whose name has a dot."""
-    found = SETTINGS.get(name.lower())
-    if found is None and "." not in name:
+    parameter = SETTINGS.get(name.lower())
+    if parameter is None and "." not in name:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
-    if found is not None and found.context[0] not in ("user", "superuser"):
-        raise sql_error(SqlState.CANT_CHANGE_RUNTIME_PARAM, f'parameter "{found.name}" cannot be changed')
-    return found
+    if parameter is not None and parameter.context[0] not in ("user", "superuser"):
+        raise sql_error(SqlState.CANT_CHANGE_RUNTIME_PARAM, f'parameter "{parameter.name}" cannot be changed')
+    return parameter
 
 
 class Settings:
@@ -162,31 +168,33 @@ class Settings:
             return value
         if key in self.defaults:
             return self.defaults[key]
-        found = SETTINGS.get(key)
-        if found is None:
+        parameter = SETTINGS.get(key)
+        if parameter is None:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
-        return found.default
+        return parameter.default
 
     def show(self, name: str) -> str:
         """Return a parameter's value as SHOW prints it."""
         value = self.get(name)
-        found = SETTINGS.get(name.lower())
-        return value if found is None else found.show(value)
+        parameter = SETTINGS.get(name.lower())
+        return value if parameter is None else parameter.show(value)
 
     def check(self, name: str, value: str) -> str:
         """Validate and normalize a value, raising the errors that SET would."""
         key = name.lower()
-        found = _changeable(name)
-        if found is None:
+        parameter = _settable_parameter(name)
+        if parameter is None:
             return value
         if key == "datestyle":
             return _date_style(value, self.get(key))
-        normal = _NORMALIZERS.get(key, str)(found.parse(value))
-        if normal is None:
-            raise found.invalid(value)
-        if (key, normal) in _UNSUPPORTED:
-            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"{found.name} = {normal} is not supported")
-        return normal
+        normalized = _NORMALIZERS.get(key, str)(parameter.parse(value))
+        if normalized is None:
+            raise parameter.invalid(value)
+        if (key, normalized) in _UNSUPPORTED:
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED, f"{parameter.name} = {normalized} is not supported"
+            )
+        return normalized
 
     def styles(self) -> Styles:
         """Return the output formats for values."""
@@ -201,7 +209,7 @@ class Settings:
             must_be_session_setting(key)
             self.permit(key, value)
         if value is None:
-            _changeable(name)
+            _settable_parameter(name)
             self.values.pop(key, None)
         else:
             self.values[key] = self.check(name, value)
@@ -247,5 +255,5 @@ class Settings:
 
 def display_name(name: str) -> str:
     """A parameter's name as SHOW heads its column."""
-    found = SETTINGS.get(name.lower())
-    return found.name if found is not None else name
+    parameter = SETTINGS.get(name.lower())
+    return parameter.name if parameter is not None else name

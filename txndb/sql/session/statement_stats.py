@@ -52,7 +52,7 @@ class Statements:
 
     def __init__(self, slow_us: int, wall_us: Callable[[], int] = int) -> None:
         self.by_key: dict[StatementKey, StatementStats] = {}
-        self._as_sent: dict[tuple[int, int, str], StatementStats] = {}
+        self._by_raw_text: dict[tuple[int, int, str], StatementStats] = {}
         self.durations = [0] * (len(BOUNDS_US) + 1)
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
         self.log: Callable[[str], None] = lambda line: None
@@ -60,7 +60,12 @@ class Statements:
         """The other nodes."""
         self._slow_us = slow_us
         self._wall_us = wall_us
-        self._total_us = self._failures = self._slow = self._evictions = self._batches = self._batched = 0
+        self._total_us = 0
+        self._failures = 0
+        self._slow = 0
+        self._evictions = 0
+        self._batches = 0
+        self._batched = 0
         self._reset_us = wall_us()
 
     def count(
@@ -71,8 +76,8 @@ class Statements:
             text = with_short_lists(text)
             plan = None
             text = text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
-        sent = role_id, database_id, text
-        stats = self._as_sent.get(sent) or self._new(sent)
+        raw_key = role_id, database_id, text
+        stats = self._by_raw_text.get(raw_key) or self._add_entry(raw_key)
         stats.plan = plan
         counts = stats.failed if failed else stats.succeeded
         counts.calls += 1
@@ -95,16 +100,18 @@ class Statements:
         self._batches += 1
         self._batched += statements
 
-    def _new(self, sent: tuple[int, int, str]) -> StatementStats:
-        if max(len(self._as_sent), len(self.by_key)) >= KINDS_MAX:
-            self._as_sent.clear()
+    def _add_entry(self, raw_key: tuple[int, int, str]) -> StatementStats:
+        if max(len(self._by_raw_text), len(self.by_key)) >= KINDS_MAX:
+            self._by_raw_text.clear()
         if len(self.by_key) >= KINDS_MAX:
             self._evictions += 1
-            self.by_key = dict(sorted(self.by_key.items(), key=lambda one: one[1].total_us)[KINDS_MAX // 2 :])
-        role_id, database_id, text = sent
+            self.by_key = dict(
+                sorted(self.by_key.items(), key=lambda entry: entry[1].total_us)[KINDS_MAX // 2 :]
+            )
+        role_id, database_id, text = raw_key
         key = StatementKey(role_id, database_id, fingerprint(text))
-        made = self._as_sent[sent] = self.by_key.setdefault(key, StatementStats())
-        return made
+        stats = self._by_raw_text[raw_key] = self.by_key.setdefault(key, StatementStats())
+        return stats
 
     def report(self) -> StatementReport:
         """Return this node's statistics of successful statements."""
@@ -118,10 +125,11 @@ class Statements:
 
     def reset_here(self, chosen: StatementFilter) -> None:
         """Discard this node's statistics of the chosen statements."""
-        self._as_sent.clear()
+        self._by_raw_text.clear()
         self.by_key = {key: stats for key, stats in self.by_key.items() if not chosen.matches(key)}
         if not any(chosen):
-            self._evictions, self._reset_us = 0, self._wall_us()
+            self._evictions = 0
+            self._reset_us = self._wall_us()
 
     async def reset(self, chosen: StatementFilter) -> None:
         """Discard the statistics of the chosen statements on all nodes that answer."""

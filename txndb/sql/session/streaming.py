@@ -6,7 +6,7 @@ Otherwise the remaining rows are read while the client consumes them.
 Invariants:
 1. Nothing is sent while the first rows are buffered, so the server can still retry the query (rule K6). Later errors go
    to the client, including 40001.
-2. In a read-write transaction, all locks are confirmed after each batch has been read (rule K4).
+2. In a read-write transaction, all locks are confirmed after each row batch has been read (rule K4).
 3. A snapshot that the result owns is released when the result ends, or at the latest with the session.
 """
 
@@ -43,50 +43,50 @@ class StreamingResult:
         self._stream = execution.batches(to_the_end=True)
         self._guard = guard
         self._transactions = execution.transactions
-        self._count = 0
+        self._row_count = 0
 
     async def gather(self) -> bool:
         """Buffer the first rows, and return whether there may be more."""
         size = 0
-        last: Rows = []
-        async for batch in self._stream:
-            if not last:  # usually the only batch
-                self.first = last = batch
+        first_rows: Rows = []
+        async for rows in self._stream:
+            if not first_rows:  # usually the only row batch
+                self.first = first_rows = rows
                 continue
             if not size:
-                self.first = list(last)
-                size = rows_bytes(last)
-            self.first += batch
-            size += rows_bytes(batch)
+                self.first = list(first_rows)
+                size = rows_bytes(first_rows)
+            self.first += rows
+            size += rows_bytes(rows)
             if size >= GATHERED_BYTES:
-                self._count = len(self.first)
-                await self._check()
+                self._row_count = len(self.first)
+                await self._check_locks()
                 self._execution.keep_open()
                 return True
         return False
 
-    async def _check(self) -> None:
+    async def _check_locks(self) -> None:
         if self.block.txn is not None:
             await self.block.txn.check()
 
-    async def _next(self) -> Rows | None:
-        batch = await anext(self._stream, None)
-        await self._check()
-        return batch
+    async def _next_rows(self) -> Rows | None:
+        rows = await anext(self._stream, None)
+        await self._check_locks()
+        return rows
 
     async def __aiter__(self) -> AsyncIterator[Rows]:
         transactions = self._transactions
         run = self._guard.run
         try:
-            while (batch := await run(self._next(), self._since_s)) is not None:
-                self._count += len(batch)
-                self.counts.rows += len(batch)
-                yield batch
+            while (rows := await run(self._next_rows(), self._since_s)) is not None:
+                self._row_count += len(rows)
+                self.counts.rows += len(rows)
+                yield rows
         except TxndbError as error:
             raise await transactions.failed(await self.block.error_to_report(error)) from None
         if self.then is not None:
             await run(self.then(), self._since_s)
-        self.tag = f"SELECT {self._count}"
+        self.tag = f"SELECT {self._row_count}"
 
     async def close(self) -> None:
         """Stop reading and release the stream."""

@@ -19,7 +19,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.temporary import PREFIX
 from txndb.sql.session.block import Block
-from txndb.sql.session.services import NODES_TOLD_APART, PROCESSES_MAX, SqlServices
+from txndb.sql.session.services import PROCESS_ID_NODES, PROCESSES_MAX, SqlServices
 
 OnCommit = Literal["DROP", "DELETE ROWS"]
 RunIn = Callable[[str, Block | None], Awaitable[object]]
@@ -41,14 +41,14 @@ class TemporaryTables:
         schema = None if catalog is None else catalog.schema(self._info.temporary, self._info.database_id)
         if catalog is None or schema is None or block.read_only:
             return
-        for name, act in list(self.on_commit.items()):
-            found = (block.catalog or catalog).relation(self._info.database_id, name, schema.id)
-            if found is None:
+        for name, action in list(self.on_commit.items()):
+            relation = (block.catalog or catalog).relation(self._info.database_id, name, schema.id)
+            if relation is None:
                 continue
             table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'
-            with self._info.identity.acting_as(catalog, found.owner_id):
+            with self._info.identity.acting_as(catalog, relation.owner_id):
                 await self._run(
-                    f"DROP TABLE {table} CASCADE" if act == "DROP" else f"DELETE FROM ONLY {table}", block
+                    f"DROP TABLE {table} CASCADE" if action == "DROP" else f"DELETE FROM ONLY {table}", block
                 )
 
     async def drop(self) -> None:
@@ -62,13 +62,13 @@ class TemporaryTables:
 _NAME: Final = re.compile(rf"{PREFIX}(\d+)_(\d+)\Z")
 
 
-def left_behind(services: SqlServices, catalog: Catalog, database_id: int) -> list[str]:
+def orphaned_schemas(services: SqlServices, catalog: Catalog, database_id: int) -> list[str]:
     """Return the temporary schemas that earlier processes of this node left in a database."""
-    found = []
+    names = []
     for schema in catalog.schemas(database_id):
         if match := _NAME.match(schema.name):
             process_id, incarnation = map(int, match.groups())
-            here = process_id // (PROCESSES_MAX + 1) == services.host.node % NODES_TOLD_APART
-            if here and incarnation != services.host.incarnation:
-                found.append(schema.name)
-    return found
+            is_local = process_id // (PROCESSES_MAX + 1) == services.host.node % PROCESS_ID_NODES
+            if is_local and incarnation != services.host.incarnation:
+                names.append(schema.name)
+    return names

@@ -18,25 +18,29 @@ from txndb.sql.session.settings import TENANT_SETTINGS
 
 
 def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
-    """Put a session into its tenant, and give that the weight and limits of this catalog."""
+    """Assign a session to its tenant, and set the tenant's weight and limits from this catalog."""
     role = catalog.role_or_database(context.identity.login.id)
     database = catalog.role_or_database(context.info.database_id)
     if not (isinstance(role, RoleDesc) and isinstance(database, DatabaseDesc)):
         return  # one of them was dropped
-    of_role = [one for one in role.settings if one.name in TENANT_SETTINGS]
-    of_database, of_both = (
-        [one for one in database.settings if one.role_id == role_id and one.name in TENANT_SETTINGS]
+    role_settings = [setting for setting in role.settings if setting.name in TENANT_SETTINGS]
+    database_settings, role_in_database_settings = (
+        [
+            setting
+            for setting in database.settings
+            if setting.role_id == role_id and setting.name in TENANT_SETTINGS
+        ]
         for role_id in (0, role.id)
     )
     settings = context.settings
     for name in TENANT_SETTINGS:
         settings.defaults[name] = context.services.settings.get(name, SETTINGS[name].default)
-    for one in (*of_database, *of_role, *of_both):
-        with suppress(TxndbError):  # an older release took any value for it
-            settings.defaults[one.name] = settings.check(one.name, one.value)
+    for setting in (*database_settings, *role_settings, *role_in_database_settings):
+        with suppress(TxndbError):  # Older releases stored these values without checking them.
+            settings.defaults[setting.name] = settings.check(setting.name, setting.value)
     share = Share(
-        role.id if of_role or of_both or not of_database else 0,
-        database.id if of_database or of_both else 0,
+        role.id if role_settings or role_in_database_settings or not database_settings else 0,
+        database.id if database_settings or role_in_database_settings else 0,
         int(settings.get("txndb.cpu_weight")),
         int(settings.get("txndb.cpu_limit")),
         catalog.version,

@@ -43,11 +43,11 @@ class Timeouts:
     def running(self, statement_s: float, transaction_s: float) -> Bound | None:
         """Return the earliest timeout of a statement that is `statement_s` old, in a transaction `transaction_s`
         old."""
-        found: Bound | None = None
+        timeout: Bound | None = None
         if self.statement_s:
             left_s = self.statement_s - statement_s
-            found = (left_s, QueryCanceledError("canceling statement due to statement timeout"))
-        return self._sooner(found, transaction_s)
+            timeout = (left_s, QueryCanceledError("canceling statement due to statement timeout"))
+        return self._cap_by_transaction_timeout(timeout, transaction_s)
 
     def idle(self, in_transaction: bool, transaction_s: float) -> Bound | None:
         """Return the earliest timeout of an idle period that begins now."""
@@ -57,21 +57,21 @@ class Timeouts:
             return self.idle_s, SessionTimeoutError(
                 SqlState.IDLE_SESSION_TIMEOUT, "terminating connection due to idle-session timeout"
             )
-        found: Bound | None = None
+        timeout: Bound | None = None
         if self.idle_transaction_s:
             text = "terminating connection due to idle-in-transaction timeout"
-            found = (
+            timeout = (
                 self.idle_transaction_s,
                 SessionTimeoutError(SqlState.IDLE_IN_TRANSACTION_SESSION_TIMEOUT, text),
             )
-        return self._sooner(found, transaction_s)
+        return self._cap_by_transaction_timeout(timeout, transaction_s)
 
-    def _sooner(self, found: Bound | None, transaction_s: float) -> Bound | None:
+    def _cap_by_transaction_timeout(self, timeout: Bound | None, transaction_s: float) -> Bound | None:
         if not self.transaction_s:
-            return found
+            return timeout
         left_s = self.transaction_s - transaction_s
-        if found is not None and found[0] <= left_s:
-            return found
+        if timeout is not None and timeout[0] <= left_s:
+            return timeout
         return left_s, SessionTimeoutError(
             SqlState.TRANSACTION_TIMEOUT, "terminating connection due to transaction timeout"
         )
@@ -83,7 +83,7 @@ class RetryDeadline:
     def __init__(self, lock_wait_us: int) -> None:
         self._until_s = asyncio.get_running_loop().time() + lock_wait_us / 1e6 if lock_wait_us else math.inf
 
-    def check_deadline(self, lost: RetryError) -> None:
+    def check_deadline(self, conflict: RetryError) -> None:
         """Raise `LockTimeoutError`, with the detail of the latest conflict, if the deadline has passed."""
         if asyncio.get_running_loop().time() >= self._until_s:
-            raise LockTimeoutError(detail=lost.detail) from None
+            raise LockTimeoutError(detail=conflict.detail) from None

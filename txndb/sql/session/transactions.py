@@ -3,7 +3,7 @@
 | where | `current` | the session's `status` |
 |---|---|---|
 | outside any | None: each statement has a transaction of its own (`autocommit`), or a snapshot | I |
-| in an extended batch, or a string of several statements | an implicit one, until Sync or the string's end | I |
+| in a pipeline of messages, or a string of several statements | an implicit one, until Sync or the string's end | I |
 | after BEGIN | an explicit one, until COMMIT or ROLLBACK | T, or E once a statement has failed |
 
 Invariants:
@@ -42,10 +42,10 @@ class Transactions:
         self.queries = queries
         self.current: Block | None = None
         self.retry_age: Age | None = None
-        """The age of a transaction that lost a conflict. The next one that may write takes it, as its retry (K3)."""
+        """The age of a transaction that lost a conflict. The next read-write transaction inherits it (rule K3)."""
         self.inherited_age: Age | None = None
         """The age that the running statement had in the batch that it has left."""
-        self._lent: Block | None = None
+        self._stream_block: Block | None = None
         """The transaction of the last COPY or streamed result that had one of its own."""
         self._committing: Block | None = None
         self.before_commit: Callable[[Block], Awaitable[None]] | None = None
@@ -57,7 +57,7 @@ class Transactions:
         return self.current is not None and self.current.explicit
 
     @property
-    def in_batch(self) -> bool:
+    def in_implicit(self) -> bool:
         """Whether an implicit transaction is open."""
         return self.current is not None and not self.current.explicit
 
@@ -87,21 +87,21 @@ class Transactions:
     ) -> Block:
         """Create a transaction with the session's settings, without making it `current`."""
         if self.context.locks.advisory_lease is not None:
-            self.context.locks.must_hold()
+            self.context.locks.check_lease()
         level = isolation or self.context.isolation
         # Under READ COMMITTED one snapshot would not do, even for a block that only reads.
-        moves_on = explicit and read_only and at is None and level in WEAK_LEVELS
+        needs_snapshot_per_statement = explicit and read_only and at is None and level in WEAK_LEVELS
         block = Block(
             self.context.services,
             explicit=explicit,
-            read_only=read_only and not moves_on,
+            read_only=read_only and not needs_snapshot_per_statement,
             age=age,
             at=at,
             settings=self.context.settings.values,
         )
-        block.writes_refused = moves_on
+        block.writes_refused = needs_snapshot_per_statement
         block.set_isolation(level)
-        block.limit_waits(self.context.waits.lock_us, self.context.waits.deadlock_us)
+        block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
         return block
 
     def take_age(self, read_only: bool) -> Age | None:
@@ -118,20 +118,20 @@ class Transactions:
             self.retry_age = block.txn.age
 
     def open_implicit(self) -> Block:
-        """Open the transaction that a batch or a query string shares."""
+        """Open the transaction that a pipeline or a query string shares."""
         read_only = self.context.reads_only
-        block = self.current = self.new_block(read_only=read_only, age=self.take_age(read_only))
+        block = self.current = self.new_block(read_only=read_only, age=self.take_age(read_only=read_only))
         return block
 
     def open_copy(self) -> Block:
         """Open the transaction of a standalone COPY FROM. Its data may stop in many ways, so it ends with the session
         at the latest; otherwise DDL would wait for it forever (D2)."""
-        self._lent = self.new_block()
-        return self._lent
+        self._stream_block = self.new_block()
+        return self._stream_block
 
     def lend(self, block: Block) -> None:
         """Keep the snapshot of a query open for its reader, but at most until the session ends."""
-        self._lent = block
+        self._stream_block = block
 
     # --- ending
 
@@ -161,7 +161,7 @@ class Transactions:
         self._committing = block
         try:
             if self.before_commit is not None or block.deferred.waiting:
-                await self._run_or_roll_back(block, self._last(block))
+                await self._run_or_roll_back(block, self._run_pre_commit(block))
             block.advisory_lease = self.context.locks.advisory_lease
             await block.commit()
         except BaseException:
@@ -178,9 +178,9 @@ class Transactions:
     def _end_local(self) -> None:
         if self.context.settings.replaced:
             self.context.settings.end_local()
-            self.context.take_settings()
+            self.context.apply_settings()
 
-    async def _last(self, block: Block) -> None:
+    async def _run_pre_commit(self, block: Block) -> None:
         """Run the pre-commit steps: deferred constraints and the ON COMMIT actions of temporary tables."""
         await self._run_deferred(block)
         if self.before_commit is not None:
@@ -192,10 +192,10 @@ class Transactions:
             await run_deferred_checks(self.context.exec_context(block, await block.current_catalog(), ()))
 
     async def commit_implicit(self) -> None:
-        """Commit the implicit transaction at the end of a batch or query string. An explicit one stays open."""
-        if self.in_batch:
+        """Commit the implicit transaction at the end of a pipeline or query string. An explicit one stays open."""
+        if self.in_implicit:
             try:
-                await self.queries.keep_held()
+                await self.queries.persist_holdable_cursors()
             except BaseException:
                 await self.drop_implicit()
                 raise
@@ -210,18 +210,18 @@ class Transactions:
             raise
 
     async def drop_implicit(self) -> None:
-        """Roll back the implicit transaction of a failed batch or query string."""
-        if self.in_batch:
+        """Roll back the implicit transaction of a failed pipeline or query string."""
+        if self.in_implicit:
             await self.leave(keep_settings=False).rollback()
 
     async def end(self) -> None:
         """Roll back at the end of the session."""
         self.queries.end()
         await self.queries.close_cursors()
-        for block in (self.current, self._lent):
+        for block in (self.current, self._stream_block):
             if block is not None:
                 await block.rollback()
-        self.current = self._lent = None
+        self.current = self._stream_block = None
 
     async def failed(self, error: TxndbError) -> TxndbError:
         """Fail the current transaction, if any, and return the error to send, which may be a lost conflict (K4)."""
@@ -236,7 +236,7 @@ class Transactions:
         block = self.current
         if block is None:
             return
-        self.context.identity.withhold(error)  # before SET LOCAL ROLE ends
+        self.context.identity.redact_error(error)  # before SET LOCAL ROLE ends
         if isinstance(error, RetryError):
             block.dead = True
             self.keep_age(block)
@@ -253,15 +253,15 @@ class Transactions:
 
     def settings_changed(self) -> None:
         """Apply changed settings to all that follows, including the current transaction's lock waits."""
-        self.context.take_settings()
+        self.context.apply_settings()
         if self.current is not None:
-            self.current.limit_waits(self.context.waits.lock_us, self.context.waits.deadlock_us)
+            self.current.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
 
     def _restore_settings(self, block: Block) -> None:
         self._end_local()
         if self.context.settings.values != block.start_settings:
             self.context.settings.values = dict(block.start_settings)
-            self.context.take_settings()
+            self.context.apply_settings()
 
     # --- savepoints
 
@@ -286,7 +286,7 @@ class Transactions:
             yield
         finally:
             block.end_savepoints(depth)
-            self.queries.keep_released(depth)
+            self.queries.release_to_depth(depth)
 
     # --- autocommit
 
@@ -335,7 +335,7 @@ class Transactions:
         result = await self._run_or_roll_back(block, work(block))
         if block.txn is not None:
             await self.commit(block)
-        elif block is not self._lent:
+        elif block is not self._stream_block:
             await block.end_snapshot()
         return result
 
@@ -344,13 +344,13 @@ class Transactions:
         try:
             return await work
         except TxndbError as error:
-            self.context.identity.withhold(error)
+            self.context.identity.redact_error(error)
             try:
-                found = await block.error_to_report(error)
+                reported = await block.error_to_report(error)
             finally:
                 self._restore_settings(block)
                 await block.rollback()
-            raise found from None
+            raise reported from None
         except BaseException:
             self._restore_settings(block)
             await block.rollback()

@@ -143,7 +143,7 @@ class CopyFrom:
         self.loader: BulkLoader | None = None
         assert block.catalog is not None
         x = session.context.exec_context(block, block.catalog, ())
-        self.x = Execution(session.transactions, block, found, x, ()).x
+        self.x = Execution(session.transactions, block, found, x, ()).exec_context
 
     def bound(self) -> Bound | None:
         """Return how long to wait for the next data, and the error to raise after that."""

@@ -9,12 +9,12 @@ from typing import Any, Final
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.session.advisory.held import Act, LockRequest
+from txndb.sql.session.advisory.held import LockAction, LockRequest
 from txndb.sql.types.core import BOOL, FLOAT8, INT4, INT8, INTERVAL, VOID, SqlType
 from txndb.sql.types.datetime.calendar import SECOND_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
 
-_FUNCTIONS: Final[tuple[tuple[str, Act, bool, SqlType], ...]] = (
+_FUNCTIONS: Final[tuple[tuple[str, LockAction, bool, SqlType], ...]] = (
     ("pg_advisory_lock", "take", False, VOID),
     ("pg_advisory_xact_lock", "take", True, VOID),
     ("pg_try_advisory_lock", "try", False, BOOL),
@@ -23,19 +23,21 @@ _FUNCTIONS: Final[tuple[tuple[str, Act, bool, SqlType], ...]] = (
 )
 
 
-def _name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
+def _lock_name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
     """Encode a lock's name. One-number and two-number keys are distinct, and each database has its own locks."""
     kind = len(numbers).to_bytes(1, "big")
     parts = [number.to_bytes(8, "big", signed=True) for number in (context.info.database_id, *numbers)]
     return kind + b"".join(parts)
 
 
-def _lock_function(act: Act, *, shared: bool, of_transaction: bool) -> Callable[..., Any]:
+def _lock_function(action: LockAction, *, shared: bool, of_transaction: bool) -> Callable[..., Any]:
     def take(context: CatalogContext, *numbers: int) -> Any:
         taken = wait(
-            context.info.locks.serve(LockRequest(act, _name(context, numbers), shared, of_transaction))
+            context.info.locks.serve(
+                LockRequest(action, _lock_name(context, numbers), shared, of_transaction)
+            )
         )
-        return "" if act == "take" else taken
+        return "" if action == "take" else taken
 
     return take
 
@@ -64,11 +66,11 @@ def sleep_functions() -> list[CatalogFunction]:
 
 def advisory_functions() -> list[CatalogFunction]:
     """Return the advisory lock functions, each for one bigint key and for two integer keys."""
-    made = [CatalogFunction("pg_advisory_unlock_all", (), VOID, _free_all, volatility="v")]
+    functions = [CatalogFunction("pg_advisory_unlock_all", (), VOID, _free_all, volatility="v")]
     for args in ((INT8,), (INT4, INT4)):
         for shared in (False, True):
             suffix = "_shared" if shared else ""
-            for name, act, of_transaction, result in _FUNCTIONS:
-                function = _lock_function(act, shared=shared, of_transaction=of_transaction)
-                made.append(CatalogFunction(name + suffix, args, result, function, volatility="v"))
-    return made
+            for name, action, of_transaction, result in _FUNCTIONS:
+                function = _lock_function(action, shared=shared, of_transaction=of_transaction)
+                functions.append(CatalogFunction(name + suffix, args, result, function, volatility="v"))
+    return functions

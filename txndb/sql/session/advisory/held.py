@@ -21,19 +21,19 @@ from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionI
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 from txndb.sqlstate import SqlState
 
-LOOK_AGAIN_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """How often a waiter polls for what no notification reports: a dead holder or a deadlock."""
 HELD_MAX: Final = 10_000
 
 
-Act = Literal["take", "try", "free"]
+LockAction = Literal["take", "try", "free"]
 SessionCounts = dict[tuple[bytes, bool], int]
 
 
 class LockRequest(NamedTuple):
     """A request from an advisory lock function."""
 
-    act: Act
+    action: LockAction
     name: bytes = b""
     shared: bool = False
     of_transaction: bool = False
@@ -45,7 +45,7 @@ class AdvisoryWaiter:
     def __init__(self) -> None:
         self.free = asyncio.Event()
 
-    def take(self, one: Notification) -> None:
+    def take(self, notification: Notification) -> None:
         """Wake the waiter: the lock was released."""
         self.free.set()
 
@@ -65,145 +65,145 @@ class AdvisoryLocks:
         self._notifications = notifications
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
-        self._session: SessionCounts = {}
+        self._session_locks: SessionCounts = {}
         """The count of unreleased session-level acquisitions of each (name, shared)."""
-        self._transaction: dict[tuple[bytes, bool], None] = {}
+        self._transaction_locks: dict[tuple[bytes, bool], None] = {}
         """The locks that the transaction holds, in the order in which it first took them."""
         self.advisory_lease: SessionLease | None = None
         """The lease under which the session holds its locks."""
-        self._me: SessionId | None = None
-        self._numbers: dict[tuple[bytes, bool], int] = {}
+        self._session_id: SessionId | None = None
+        self._acquisition_numbers: dict[tuple[bytes, bool], int] = {}
         """The acquisition number of each stored lock."""
-        self._bounds_transaction = False
+        self._commit_needs_lease = False
         """Whether the open transaction still needs the lease for its commit."""
         self.wanted: tuple[bytes, bool] | None = None
         """The lock that the session is waiting for."""
 
     def held(self) -> list[tuple[bytes, bool]]:
         """Return (name, shared) for each held lock."""
-        return list(self._numbers)
+        return list(self._acquisition_numbers)
 
     # --- function calls
 
-    async def serve(self, call: LockRequest) -> bool:
-        """Acquire or release a lock as `call` requests."""
-        self.must_hold()
-        return await (self._free(call) if call.act == "free" else self._take(call))
+    async def serve(self, request: LockRequest) -> bool:
+        """Acquire or release a lock as `request` requests."""
+        self.check_lease()
+        return await (self._free(request) if request.action == "free" else self._take(request))
 
     def session_counts(self) -> SessionCounts:
         """Return how often the session holds each of its session-level locks."""
-        return self._session.copy()
+        return self._session_locks.copy()
 
     async def restore_session_counts(self, counts: SessionCounts) -> None:
-        """Undo the calls of a statement that will run again. A lock that it has given up altogether stays free."""
-        for name, shared in list(self._session):
-            self._session[name, shared] = counts.get((name, shared), 1)
+        """Undo the lock calls of a statement that will run again. A lock that it fully released stays released."""
+        for name, shared in list(self._session_locks):
+            self._session_locks[name, shared] = counts.get((name, shared), 1)
             if (name, shared) not in counts:
                 await self._free(LockRequest("free", name, shared))
 
     # --- acquiring
 
-    async def _take(self, call: LockRequest) -> bool:
-        held = call.name, call.shared
-        if held not in self._session and held not in self._transaction:
-            if len(self._session) + len(self._transaction) >= HELD_MAX:
+    async def _take(self, request: LockRequest) -> bool:
+        lock = request.name, request.shared
+        if lock not in self._session_locks and lock not in self._transaction_locks:
+            if len(self._session_locks) + len(self._transaction_locks) >= HELD_MAX:
                 raise sql_error(
                     SqlState.OUT_OF_MEMORY, f"a session may hold at most {HELD_MAX} advisory locks"
                 )
-            if not await self._try_store(call, self._lock_wait_us()):
+            if not await self._try_store(request, self._lock_wait_us()):
                 return False
-        if call.of_transaction:
-            self._transaction[held] = None
+        if request.of_transaction:
+            self._transaction_locks[lock] = None
             if self._info.running is not None:
                 self._info.running.locks = self
         else:
-            self._session[held] = self._session.get(held, 0) + 1
-        self.must_hold()  # the lease may have ended during the wait
+            self._session_locks[lock] = self._session_locks.get(lock, 0) + 1
+        self.check_lease()  # the lease may have ended during the wait
         return True
 
-    async def _try_store(self, call: LockRequest, lock_wait_us: int) -> bool:
+    async def _try_store(self, request: LockRequest, lock_wait_us: int) -> bool:
         """Store the lock and return whether it was acquired. An error or a cancel leaves nothing stored."""
         table = self._table
-        if self._me is None:
+        if self._session_id is None:
             self.advisory_lease = await table.join()
-            self._me = SessionId(table.host.node, self.advisory_lease.number, self._info.backend_pid)
-        me = self._me
+            self._session_id = SessionId(table.host.node, self.advisory_lease.number, self._info.backend_pid)
+        session_id = self._session_id
         number = table.new_number()
-        holder = Holder(me, call.shared, number, table.host.incarnation)
-        waits = call.act == "take"
+        holder = Holder(session_id, request.shared, number, table.host.incarnation)
+        waits = request.action == "take"
         try:
-            free = not await table.take(call.name, holder, waits=False)
-            if waits and not free:
-                await self._wait(call, holder, lock_wait_us)
-            if waits or free:
-                self._numbers[call.name, call.shared] = number
+            acquired = not await table.take(request.name, holder, waits=False)
+            if waits and not acquired:
+                await self._wait(request, holder, lock_wait_us)
+            if waits or acquired:
+                self._acquisition_numbers[request.name, request.shared] = number
                 return True
             self._release_lease()
             return False
         except BaseException as error:
-            leaving = table.release_locks([(call.name, number)])
+            releasing = table.release_locks([(request.name, number)])
             if waits:
-                table.host.spawn(table.forget_wait(me), "advisory locks")
+                table.host.spawn(table.forget_wait(session_id), "advisory locks")
             self._release_lease()
             # The session leaves the queue before the client sees the error.
             if isinstance(error, LockTimeoutError | SqlError):
-                await asyncio.shield(leaving)
+                await asyncio.shield(releasing)
             raise
 
-    async def _wait(self, call: LockRequest, holder: Holder, lock_wait_us: int) -> None:
+    async def _wait(self, request: LockRequest, holder: Holder, lock_wait_us: int) -> None:
         table = self._table
         notifications = self._notifications
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
         waiter = AdvisoryWaiter()
         waited = False
-        self.wanted = call.name, call.shared
-        notifications.begin(NO_DATABASE, call.name.hex(), waiter)
+        self.wanted = request.name, request.shared
+        notifications.begin(NO_DATABASE, request.name.hex(), waiter)
         try:
             while True:
                 waiter.free.clear()
-                in_the_way = await table.take(call.name, holder, waits=True, waited=waited)
+                blockers = await table.take(request.name, holder, waits=True, waited=waited)
                 waited = True
-                if not in_the_way:
+                if not blockers:
                     return
                 left_s = until_s - clock()
                 if left_s <= 0:
                     raise LockTimeoutError
                 try:
-                    async with asyncio.timeout(min(left_s, LOOK_AGAIN_S)):
+                    async with asyncio.timeout(min(left_s, POLL_INTERVAL_S)):
                         await waiter.free.wait()
                 except TimeoutError:
-                    if await table.is_deadlock_victim(holder.session, in_the_way):
+                    if await table.is_deadlock_victim(holder.session, blockers):
                         raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected") from None
                 txn = self._info.running.txn if self._info.running is not None else None
                 if txn is not None:
                     await txn.check()
         finally:
             self.wanted = None
-            notifications.end(NO_DATABASE, call.name.hex(), waiter)
+            notifications.end(NO_DATABASE, request.name.hex(), waiter)
 
     # --- releasing
 
-    async def _free(self, call: LockRequest) -> bool:
-        held = call.name, call.shared
-        count = self._session.get(held, 0)
+    async def _free(self, request: LockRequest) -> bool:
+        lock = request.name, request.shared
+        count = self._session_locks.get(lock, 0)
         if not count:
-            kind = "ShareLock" if call.shared else "ExclusiveLock"
+            kind = "ShareLock" if request.shared else "ExclusiveLock"
             self.warn(f"you don't own a lock of type {kind}")
             return False
         if count > 1:
-            self._session[held] = count - 1
+            self._session_locks[lock] = count - 1
             return True
-        del self._session[held]
-        if held not in self._transaction:
+        del self._session_locks[lock]
+        if lock not in self._transaction_locks:
             self._keep_commit_deadline()
-            await asyncio.shield(self._release_locks([held]))
+            await asyncio.shield(self._release_locks([lock]))
         return True
 
     async def free_all(self) -> str:
         """Run pg_advisory_unlock_all()."""
-        held = [one for one in self._session if one not in self._transaction]
-        self._session.clear()
+        held = [lock for lock in self._session_locks if lock not in self._transaction_locks]
+        self._session_locks.clear()
         if held:
             self._keep_commit_deadline()
             await asyncio.shield(self._release_locks(held))
@@ -214,44 +214,48 @@ class AdvisoryLocks:
         block = self._info.running
         if block is not None and block.txn is not None and block.lease is not None:
             block.locks = self
-            self._bounds_transaction = True
+            self._commit_needs_lease = True
 
     def _release_locks(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
-        owed = self._table.release_locks([(one[0], self._numbers.pop(one)) for one in held])
+        releasing = self._table.release_locks(
+            [(lock[0], self._acquisition_numbers.pop(lock)) for lock in held]
+        )
         self._release_lease()
-        return owed
+        return releasing
 
     def _release_lease(self) -> None:
         """Give up the lease if the session no longer needs it."""
-        if self._me is not None and not (self._session or self._transaction or self._bounds_transaction):
-            self._me = self.advisory_lease = None
+        if self._session_id is not None and not (
+            self._session_locks or self._transaction_locks or self._commit_needs_lease
+        ):
+            self._session_id = self.advisory_lease = None
             self._table.leave()
 
     def mark(self) -> int:
         """Return a savepoint mark for the transaction's locks."""
-        return len(self._transaction)
+        return len(self._transaction_locks)
 
     def rollback_to(self, mark: int) -> Awaitable[Any] | None:
         """Release the locks that the transaction has taken since `mark`. Returns what to await until they are free."""
-        undone = [self._transaction.popitem()[0] for _ in range(len(self._transaction) - mark)]
-        held = [one for one in undone if one not in self._session]
+        undone = [self._transaction_locks.popitem()[0] for _ in range(len(self._transaction_locks) - mark)]
+        held = [lock for lock in undone if lock not in self._session_locks]
         return self._release_locks(held) if held else None
 
     def end_transaction(self) -> Awaitable[Any] | None:
         """Release all of the transaction's locks. Returns what to await until they are free."""
-        self._bounds_transaction = False
+        self._commit_needs_lease = False
         self._release_lease()
         return self.rollback_to(0)
 
     def close(self) -> None:
         """Release all locks at the end of the session."""
-        self._transaction.update(dict.fromkeys(self._session))
-        self._session.clear()
+        self._transaction_locks.update(dict.fromkeys(self._session_locks))
+        self._session_locks.clear()
         self.end_transaction()
 
     # --- lease expiry
 
-    def must_hold(self) -> None:
+    def check_lease(self) -> None:
         """Terminate the session if its lease has expired, because other sessions may now hold its locks."""
         if self.advisory_lease is not None and self._table.is_over(self.advisory_lease):
             raise SessionTimeoutError(

@@ -2,9 +2,9 @@
 
 | row | holds |
 |---|---|
-| LOCKS + name | who holds the lock, and who waits for it |
-| TENURES + node | until when the locks of that node's sessions are valid |
-| WAITS + session | the lock that it waits for |
+| LOCKS + name | the sessions that hold the lock or wait for it |
+| LEASE_PREFIX + node | the lease under which that node's sessions hold their locks |
+| WAITS + session | the lock that the session waits for |
 
 A node whose sessions hold advisory locks renews its lease every few seconds. A dead node's locks are
 free once its lease expires or it starts a new one.
@@ -42,12 +42,11 @@ LEASE_US: Final = 12_000_000
 RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
 """A lease with less time left is renewed before use, because it is not renewed while no lock is held."""
-TRY_AGAIN_S: Final = 0.5
-WAY_MAX: Final = 100
+RELEASE_RETRY_S: Final = 0.5
+DEADLOCK_SEARCH_STEPS_MAX: Final = 100
 """The most locks that deadlock detection visits."""
 
-_FOR_NOW: Final = (UnavailableError, OutcomeUnknownError, RetryError, DiskFullError)
-"""Transient errors."""
+_TRANSIENT_ERRORS: Final = (UnavailableError, OutcomeUnknownError, RetryError, DiskFullError)
 
 
 class SessionHost(Protocol):
@@ -152,13 +151,13 @@ class AdvisoryLockTable:
         self._wall_us = wall_us
         self._on_release = on_release
         self._lease: SessionLease | None = None
-        self._beginning = asyncio.Lock()
+        self._renewal_lock = asyncio.Lock()
         self._users = 0
         """The number of sessions that hold locks or are acquiring one."""
-        self._undeleted: dict[int, list[tuple[bytes, int]]] = {}
+        self._pending_releases: dict[int, list[tuple[bytes, int]]] = {}
         """Released locks that may still be stored, as (name, acquisition number)."""
         self._numbers = count(1)
-        self._keeper: asyncio.Task[Any] | None = None
+        self._maintenance_task: asyncio.Task[Any] | None = None
 
     # --- leases
 
@@ -173,55 +172,57 @@ class AdvisoryLockTable:
         """Add a session to the node's lease and return the lease. The caller must call `leave` later."""
         self._users += 1
         try:
-            async with self._beginning:
+            async with self._renewal_lock:
                 if self._lease is None or self._left_us(self._lease) < JOINING_LEFT_US:
-                    self._lease = await self._renewed(self._lease)
+                    self._lease = await self._renew_lease(self._lease)
         except BaseException:
             self._users -= 1
             raise
-        if self._keeper is None or self._keeper.done():
-            self._keeper = self.host.spawn(self._keep(), "advisory locks")
+        if self._maintenance_task is None or self._maintenance_task.done():
+            self._maintenance_task = self.host.spawn(self._maintain(), "advisory locks")
         return self._lease
 
     def leave(self) -> None:
         """Remove a session that no longer holds locks from the lease."""
         self._users -= 1
 
-    async def _renewed(self, lease: SessionLease | None) -> SessionLease:
+    async def _renew_lease(self, lease: SessionLease | None) -> SessionLease:
         """Extend `lease`, or start a new lease if it is None or expired."""
         key = LEASE_PREFIX + self.host.node.to_bytes(4, "big")
 
         async def renew(txn: Txn) -> SessionLease:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
-            found = None if data is None else _decode_lease(data)
+            stored = None if data is None else _decode_lease(data)
             end = make_timestamp(physical_us(txn.start) + LEASE_US)
-            goes_on = lease is not None and found is not None and found.number == lease.number and found.end
-            if lease is not None and goes_on and txn.start < lease.not_after:
+            is_same_lease = (
+                lease is not None and stored is not None and stored.number == lease.number and stored.end
+            )
+            if lease is not None and is_same_lease and txn.start < lease.not_after:
                 txn.put(key, _encode(SessionLeaseRow(lease.number, end)))
                 await txn.commit()
                 lease.not_after = end
                 return lease
-            number = 1 if found is None else found.number + 1
+            number = 1 if stored is None else stored.number + 1
             txn.put(key, _encode(SessionLeaseRow(number, end)))
             await txn.commit()
             return SessionLease(number, end)
 
         return await run(self._kv, renew)
 
-    async def _keep(self) -> None:
+    async def _maintain(self) -> None:
         """Renew the lease and retry failed releases while there are lock holders or pending releases."""
-        while self._users or self._undeleted:
-            await asyncio.sleep(TRY_AGAIN_S if self._undeleted else RENEW_S)
-            with suppress(*_FOR_NOW):  # retry in the next round; the lease expires by itself
+        while self._users or self._pending_releases:
+            await asyncio.sleep(RELEASE_RETRY_S if self._pending_releases else RENEW_S)
+            with suppress(*_TRANSIENT_ERRORS):  # retry in the next round; the lease expires by itself
                 await self.keep_up()
 
     async def keep_up(self) -> None:
         """Renew the lease and retry pending releases."""
         if self._lease is not None and not self.is_over(self._lease):
-            async with self._beginning:
-                self._lease = await self._renewed(self._lease)
-        for debt in list(self._undeleted):
-            await self._delete_released(debt)
+            async with self._renewal_lock:
+                self._lease = await self._renew_lease(self._lease)
+        for release_id in list(self._pending_releases):
+            await self._delete_released(release_id)
 
     # --- locks
 
@@ -235,43 +236,52 @@ class AdvisoryLockTable:
         """Acquire a lock, or return the sessions that block it. With `waits`, record that this session is waiting;
         `waited` means that this is already recorded."""
         key = LOCKS + name
-        me = holder.session
+        own_id = holder.session
 
         async def take(txn: Txn) -> list[SessionId]:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
             row = LockRow() if data is None else _decode_lock(data)
-            others = [
-                h for h in (*row.holders, *row.queue) if h.session != me and not (holder.shared and h.shared)
+            conflicting = [
+                entry
+                for entry in (*row.holders, *row.queue)
+                if entry.session != own_id and not (holder.shared and entry.shared)
             ]
-            gone = await self._gone(txn, others)
-            kept = tuple(h for h in row.holders if h not in gone)
-            queue = tuple(h for h in row.queue if h not in gone)
-            in_the_way = [h.session for h in kept or queue[:1] if h in others]
-            if in_the_way and not waits:
-                return in_the_way
-            if in_the_way:
+            expired = await self._expire_holders(txn, conflicting)
+            live_holders = tuple(entry for entry in row.holders if entry not in expired)
+            queue = tuple(entry for entry in row.queue if entry not in expired)
+            blockers = [entry.session for entry in live_holders or queue[:1] if entry in conflicting]
+            if blockers and not waits:
+                return blockers
+            if blockers:
                 if holder not in queue and self._kv.version_in_use >= Since.ADVISORY_QUEUE:
                     queue += (holder,)
-                if row != (waiting := LockRow(kept, True, queue)):
+                if row != (waiting := LockRow(live_holders, wanted=True, queue=queue)):
                     txn.put(key, _encode(waiting))
                 if not waited:
-                    txn.put(session_key(me), name)
+                    txn.put(session_key(own_id), name)
             else:
                 txn.put(
-                    key, _encode(LockRow((*kept, holder), row.wanted, tuple(h for h in queue if h != holder)))
+                    key,
+                    _encode(
+                        LockRow(
+                            (*live_holders, holder),
+                            row.wanted,
+                            tuple(entry for entry in queue if entry != holder),
+                        )
+                    ),
                 )
                 if waited:
-                    txn.delete(session_key(me))
+                    txn.delete(session_key(own_id))
             await txn.commit()
-            return in_the_way
+            return blockers
 
         return await run(self._kv, take)
 
-    async def _gone(self, txn: Txn, holders: Sequence[Holder]) -> list[Holder]:
+    async def _expire_holders(self, txn: Txn, holders: Sequence[Holder]) -> list[Holder]:
         """Return the holders whose lease has expired. Also end the lease, or a node with a slow clock could renew
         it."""
-        gone: list[Holder] = []
-        for node in sorted({h.session.node for h in holders}):
+        expired: list[Holder] = []
+        for node in sorted({holder.session.node for holder in holders}):
             key = LEASE_PREFIX + node.to_bytes(4, "big")
             (data,) = await txn.get([key])
             lease = None if data is None else _decode_lease(data)
@@ -280,52 +290,60 @@ class AdvisoryLockTable:
                     txn.put(key, _encode(SessionLeaseRow(lease.number, Timestamp(0))))
                 lease = None
             number = -1 if lease is None else lease.number
-            gone += [h for h in holders if h.session.node == node and h.session.lease_number != number]
-        return gone
+            expired += [
+                holder
+                for holder in holders
+                if holder.session.node == node and holder.session.lease_number != number
+            ]
+        return expired
 
-    def release_locks(self, taken: list[tuple[bytes, int]]) -> Awaitable[Any]:
+    def release_locks(self, acquisitions: list[tuple[bytes, int]]) -> Awaitable[Any]:
         """Release stored locks, given as (name, acquisition number). A release that fails now is retried later."""
-        debt = self.new_number()
-        self._undeleted[debt] = taken
+        release_id = self.new_number()
+        self._pending_releases[release_id] = acquisitions
 
         async def delete_released() -> None:
-            with suppress(*_FOR_NOW):  # `_keep` retries it
-                await self._delete_released(debt)
+            with suppress(*_TRANSIENT_ERRORS):  # `_maintain` retries it
+                await self._delete_released(release_id)
 
         return self.host.spawn(delete_released(), "giving back advisory locks")
 
-    async def _delete_released(self, debt: int) -> None:
-        taken = self._undeleted.get(debt)
-        if taken is None:
+    async def _delete_released(self, release_id: int) -> None:
+        acquisitions = self._pending_releases.get(release_id)
+        if acquisitions is None:
             return
 
         async def free(txn: Txn) -> list[bytes]:
             wanted: list[bytes] = []
-            names = sorted({name for name, _ in taken})
+            names = sorted({name for name, _ in acquisitions})
             rows = await txn.get([LOCKS + name for name in names], Lock.EXCLUSIVE)
             for name, data in zip(names, rows, strict=True):
                 row = LockRow() if data is None else _decode_lock(data)
-                left, queue = (
-                    tuple(h for h in some if not self._is_mine(h) or (name, h.number) not in taken)
-                    for some in (row.holders, row.queue)
+                holders, queue = (
+                    tuple(
+                        entry
+                        for entry in entries
+                        if not self._is_local(entry) or (name, entry.number) not in acquisitions
+                    )
+                    for entries in (row.holders, row.queue)
                 )
-                if (left, queue) == (row.holders, row.queue):
+                if (holders, queue) == (row.holders, row.queue):
                     continue
                 if row.wanted:
                     wanted.append(name)
-                if left or queue:
-                    txn.put(LOCKS + name, _encode(LockRow(left, bool(queue), queue)))
+                if holders or queue:
+                    txn.put(LOCKS + name, _encode(LockRow(holders, wanted=bool(queue), queue=queue)))
                 else:
                     txn.delete(LOCKS + name)
             await txn.commit()
             return wanted
 
         wanted = await run(self._kv, free)
-        self._undeleted.pop(debt, None)
+        self._pending_releases.pop(release_id, None)
         for name in wanted:
             self._on_release(name)
 
-    def _is_mine(self, holder: Holder) -> bool:
+    def _is_local(self, holder: Holder) -> bool:
         return holder.session.node == self.host.node and holder.incarnation == self.host.incarnation
 
     async def forget_wait(self, session: SessionId) -> None:
@@ -340,17 +358,17 @@ class AdvisoryLockTable:
         except TxndbError:
             return  # the stale record only names a waiter that holds nothing
 
-    async def is_deadlock_victim(self, me: SessionId, in_the_way: Sequence[SessionId]) -> bool:
-        """Return whether `me` is in a deadlock and is its victim, the session with the highest id in the cycle."""
+    async def is_deadlock_victim(self, own_id: SessionId, blockers: Sequence[SessionId]) -> bool:
+        """Return whether this session is the victim of a deadlock: the one with the highest id in the cycle."""
         view = self._kv.snapshot()
-        ways = [(session, me) for session in in_the_way]
+        to_visit = [(session, own_id) for session in blockers]
         seen: set[SessionId] = set()
-        for _ in range(WAY_MAX):
-            if not ways:
+        for _ in range(DEADLOCK_SEARCH_STEPS_MAX):
+            if not to_visit:
                 return False
-            session, last = ways.pop()
-            if session == me:
-                return last == me
+            session, highest_id = to_visit.pop()
+            if session == own_id:
+                return highest_id == own_id
             if session in seen:
                 continue
             seen.add(session)
@@ -360,5 +378,5 @@ class AdvisoryLockTable:
             (data,) = await view.get([LOCKS + name])
             for holder in () if data is None else _decode_lock(data).holders:
                 if holder.session != session:
-                    ways.append((holder.session, max(last, session)))
+                    to_visit.append((holder.session, max(highest_id, session)))
         return False

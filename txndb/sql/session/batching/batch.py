@@ -43,29 +43,30 @@ class Queue(Protocol):
 
     services: SqlServices
     busy_key: bytes
-    """If it is not empty, the members wait for the lock on this key."""
+    """The contended key whose lock the members wait for, or b"" for the queue of a range."""
 
     def add(self, member: Member) -> None:
         """Queue a member for a later batch."""
 
     def wait_for_lock(self, member: Member, key: bytes) -> None:
-        """Pass on a member that needs a key which another transaction has locked."""
+        """Move a member to the queue of a key that another transaction has locked."""
 
 
 class Batch(ABC):
-    """The part that read and write batches share."""
+    """The base class of read and write batches."""
 
     def __init__(self, queue: Queue, members: list[Member], block: Block) -> None:
         self._queue = queue
         self._members = dict.fromkeys(members)
         self._block = block
         self._task = asyncio.current_task()
-        self._stopping = self._gives_up = False
+        self._stopping = False
+        self._dissolving = False
         for member in members:
             member.holder = self
 
     async def run(self) -> int:
-        """Run the batch, end or pass on all members, and return how many got their answer."""
+        """Run the batch, finish or requeue each member, and return how many members got their answer."""
         try:
             try:
                 await self._admit()
@@ -81,7 +82,7 @@ class Batch(ABC):
                 unknown = OutcomeUnknownError("the node stopped before it learned the outcome of the commit")
                 self._fail(unknown if self._block.is_sealed else ShutdownError("the node is stopping"))
                 raise
-            self._retry(alone=self._gives_up)
+            self._retry(alone=self._dissolving)
         except (OutcomeUnknownError, InternalError) as error:
             self._fail(error)
         except TxndbError as error:
@@ -91,24 +92,24 @@ class Batch(ABC):
         else:
             self._task = None
             for member in self._members:
-                member.on_end(member, member.error is None or not member.must_run_alone)
+                member.on_end(member, is_final=member.error is None or not member.must_run_alone)
             self._queue.services.statements.count_batch(len(self._members))
             return len(self._members)
         return 0
 
     async def _admit(self) -> None:
-        """Take a catalog lease for all members. Those whose plans it does not cover run alone."""
+        """Take one catalog lease for all members. A member whose plan is not valid under it runs alone."""
         block = self._block
         lease = block.lease = block.services.leases.cached(None if block.txn is None else block.txn.age)
         if lease is None:
             raise TxndbError("the node has no catalog lease")
         catalog = block.catalog = block.base = lease.catalog
         catalog.name_types()
-        checked = None
+        last_checked = None
         for member in list(self._members):
-            found = member.executable
-            if member.catalog is catalog and (found is checked or may_run(found, block)):
-                checked = found
+            executable = member.executable
+            if member.catalog is catalog and (executable is last_checked or may_run(executable, block)):
+                last_checked = executable
                 member.context.join_batch(block)
             else:
                 self._send_alone(member)
@@ -119,28 +120,31 @@ class Batch(ABC):
 
     @abstractmethod
     async def _commit(self) -> None:
-        """End the snapshot or transaction. If this returns, the members' results and errors stand."""
+        """End the snapshot or transaction. If this returns, the members' results and errors are final."""
 
     def _remove(self, member: Member) -> None:
-        """Take a member out. It keeps the batch's age, made unique because ages are a total order (rule K3). The age's
-        own id would not do for that: an old member lends it to several batches."""
+        """Remove a member, which inherits the age of the batch.
+
+        Ages must be unique (rule K3), so the tiebreaker is derived from this attempt's id. The tiebreaker of the
+        batch's age is unsuitable, because several batches may have inherited it from the same member.
+        """
         del self._members[member]
         if member.age is None and (txn := self._block.txn) is not None:
             member.age = txn.age[0], txn.attempt + len(self._members).to_bytes(2)
 
     def _send_alone(self, member: Member) -> None:
         self._remove(member)
-        member.on_end(member, False)
+        member.on_end(member, is_final=False)
 
     def _fail(self, error: Exception) -> None:
         for member in self._members:
             member.error = (
                 type(error)(error.message, detail=error.detail) if isinstance(error, TxndbError) else error
             )
-            member.on_end(member, True)
+            member.on_end(member, is_final=True)
 
     def _retry(self, *, alone: bool) -> None:
-        """Pass on the members of a batch that had no effect."""
+        """Requeue the members of a batch that had no effect, or let them run alone."""
         for member in list(self._members):
             member.attempts += 1
             if alone or member.interruption is not None or member.attempts >= ATTEMPTS_MAX:
@@ -153,9 +157,9 @@ class Batch(ABC):
     def interrupt(self, member: Member) -> None:
         self.stop()
 
-    def stop(self, *, gives_up: bool = False) -> None:
-        """Abort the batch, unless its commit was sent (rule M7). With `gives_up` its members then run alone."""
-        self._gives_up |= gives_up
+    def stop(self, *, dissolve: bool = False) -> None:
+        """Abort the batch, unless its commit was sent (rule M7). With `dissolve` its members then run alone."""
+        self._dissolving |= dissolve
         if self._task is not None and not self._stopping and not self._block.is_sealed:
             self._stopping = True
             self._task.cancel()
@@ -176,12 +180,12 @@ class ReadBatch(Batch):
         while waiting:
             keys = [key for member in waiting for key in member.wanted or ()]
             values = await self._block.view.get(keys) if keys else []
-            at = 0
+            end = 0
             for member in waiting:
                 assert member.wanted is not None
-                first = at
-                at = at + len(member.wanted)
-                member.resume(values[first:at])
+                start = end
+                end += len(member.wanted)
+                member.resume(values[start:end])
             waiting = [member for member in waiting if member.wanted is not None]
 
     async def _commit(self) -> None:
@@ -205,7 +209,7 @@ class WriteBatch(Batch):
         self._locks: dict[bytes, Lock] = {}
         self._unlocked: dict[Member, Values] = {}
         """The answers to the last round's reads without locks. They are not shared, because they may be outdated."""
-        self._assuming: list[Member] = []
+        self._assuming_absent: list[Member] = []
         """The members that assume that their new keys are absent."""
 
     async def _execute(self) -> None:
@@ -233,9 +237,9 @@ class WriteBatch(Batch):
             for key in keys:
                 if locks.get(key, 0) < mode and not self._assume_absent(member, keys):
                     return True
-            found = list(map(values.__getitem__, keys))
-            member.reads.update(zip(keys, found, strict=True))
-            member.resume(found)
+            key_values = list(map(values.__getitem__, keys))
+            member.reads.update(zip(keys, key_values, strict=True))
+            member.resume(key_values)
         if member.error is None:
             self._take_effect(member)
         elif member.must_run_alone:
@@ -247,19 +251,20 @@ class WriteBatch(Batch):
 
     def _assume_absent(self, member: Member, keys: Sequence[bytes]) -> bool:
         """Let a plain INSERT go on without reading its keys. The commit checks them."""
-        found = member.executable
-        if not found.only_inserts or member.mode is not Lock.EXCLUSIVE or member.attempts:
+        executable = member.executable
+        if not executable.only_inserts or member.mode is not Lock.EXCLUSIVE or member.attempts:
             return False
-        if found.read_first_runs:
-            found.read_first_runs -= 1
+        if executable.read_first_runs:
+            executable.read_first_runs -= 1
             return False
         unknown = [key for key in keys if self._locks.get(key) is not Lock.EXCLUSIVE]
         if not self._values.keys().isdisjoint(unknown):
             return False
         self._txn.expect_absent(unknown)
-        self._assuming.append(member)
+        self._assuming_absent.append(member)
         for key in unknown:
-            self._values[key], self._locks[key] = None, Lock.EXCLUSIVE
+            self._values[key] = None
+            self._locks[key] = Lock.EXCLUSIVE
         return True
 
     def _take_effect(self, member: Member) -> None:
@@ -284,24 +289,26 @@ class WriteBatch(Batch):
         busy: set[bytes] = set()
         for mode in (Lock.EXCLUSIVE, Lock.SHARED):
             if mode in wanted and (keys := [key for key in wanted[mode] if locks.get(key, 0) < mode]):
-                found = await self._txn.get_free(keys, mode)
-                for key, value in found.items():
+                locked_values = await self._txn.get_free(keys, mode)
+                for key, value in locked_values.items():
                     values.setdefault(key, value)
                     locks[key] = mode
-                if len(found) < len(keys):
-                    busy.update(key for key in keys if key not in found)
+                if len(locked_values) < len(keys):
+                    busy.update(key for key in keys if key not in locked_values)
         if Lock.NONE in wanted:
-            await self._read_unlocked(list(wanted[Lock.NONE]), [one for one in waiting if not one.mode])
+            await self._read_unlocked(
+                list(wanted[Lock.NONE]), [member for member in waiting if not member.mode]
+            )
         return [member for member in waiting if self._may_stay(member, busy)] if busy else waiting
 
     async def _read_unlocked(self, keys: list[bytes], members: list[Member]) -> None:
         view = self._txn.unlocked_view(at_once=True)
-        found = dict(zip(keys, await view.get(keys), strict=True))
+        values = dict(zip(keys, await view.get(keys), strict=True))
         for member in members:
-            self._unlocked[member] = [found[key] for key in member.wanted or ()]
+            self._unlocked[member] = [values[key] for key in member.wanted or ()]
 
     def _may_stay(self, member: Member, busy: set[bytes]) -> bool:
-        """Pass a member on if another transaction has locked one of its keys, and otherwise return True."""
+        """Return whether a member stays in the batch. It is removed if another transaction holds one of its keys."""
         for key in member.wanted or ():
             if key in busy and self._locks.get(key, 0) < member.mode:
                 if self._queue.busy_key or member.mode is not Lock.EXCLUSIVE:
@@ -319,6 +326,6 @@ class WriteBatch(Batch):
             with self._txn.nowait_scope():
                 await self._block.commit()
         except KeyExistsError:
-            for member in self._assuming:
+            for member in self._assuming_absent:
                 member.executable.read_first_runs = READ_FIRST_RUNS
             raise

@@ -6,7 +6,7 @@ stay in its own buffer until it has succeeded, so a member that fails writes not
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Coroutine, Generator, Sequence
 from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, Protocol
@@ -38,6 +38,13 @@ class Holder(Protocol):
 
     def interrupt(self, member: Member) -> None:
         """End the member with its `interruption`, unless its commit was sent."""
+
+
+class EndCallback(Protocol):
+    """Called once, when a member leaves batching."""
+
+    def __call__(self, member: Member, is_final: bool) -> None:
+        """`is_final` means that the member's result or error goes to the client. Otherwise it must run alone."""
 
 
 class Member:
@@ -74,7 +81,7 @@ class Member:
         executable: Executable,
         source: Source,
         params: Sequence[Any],
-        on_end: Callable[[Member, bool], None],
+        on_end: EndCallback,
     ) -> None:
         self.context = context
         self.catalog = catalog
@@ -82,7 +89,6 @@ class Member:
         self.source = source
         self._params = params
         self.on_end = on_end
-        """It is called once: with True if the result or error stands, and with False if it must run alone."""
         self.no_wound = context.reads_committed
         self.holder: Holder | None = None
         self.age: Age | None = None
@@ -100,7 +106,7 @@ class Member:
     def start(self) -> None:
         """Run the statement from its beginning until it needs keys."""
         context = self.context
-        found = self.executable
+        executable = self.executable
         if self._coroutine is not None:
             self.undo()
         self.result: tuple[int, Rows] | None = None
@@ -109,14 +115,16 @@ class Member:
         self.writes: dict[bytes, bytes | None] = {}
         self.row_counts: list[tuple[int, int, int]] = []
         self._size = 0
-        x = context.batch_context(self, self.catalog)
+        exec_context = context.batch_context(self, self.catalog)
         try:
-            x.params = found.parameters(self.source.values(found, self._params, context.env))
+            exec_context.params = executable.parameters(
+                self.source.values(executable, self._params, context.env)
+            )
         except Exception as error:  # noqa: BLE001 - it concerns this member only
             self.wanted = None
             self.error = error
             return
-        self._coroutine = found.run_without_waiting(x)
+        self._coroutine = executable.run_without_waiting(exec_context)
         self.resume(None)
 
     def resume(self, values: Values | None) -> None:
@@ -124,9 +132,8 @@ class Member:
         assert self._coroutine is not None
         self.wanted = None
         try:
-            if (
-                self._coroutine.send(values) is not self
-            ):  # it has worked for long, and yields to the event loop
+            if self._coroutine.send(values) is not self:
+                # The statement has computed for so long that it tried to yield to the event loop.
                 self._coroutine.throw(MustRunAloneError())
         except StopIteration as end:
             self.result = end.value
@@ -134,7 +141,7 @@ class Member:
             self.error = error
 
     def undo(self) -> None:
-        """Take back what the run has done to its session. The next run draws the same values from sequences."""
+        """Undo the run's effects on its session. The next run draws the same values from sequences."""
         if self.wanted is not None:
             assert self._coroutine is not None
             self.wanted = None
@@ -157,7 +164,9 @@ class Member:
         if lock >= Lock.EXCLUSIVE:
             self.mode = Lock.EXCLUSIVE
             self.wanted = (
-                keys if lock is Lock.EXCLUSIVE else [k for key in keys for k in (key, existence_key_of(key))]
+                keys
+                if lock is Lock.EXCLUSIVE
+                else [lock_key for key in keys for lock_key in (key, existence_key_of(key))]
             )
         else:
             self.wanted = keys
@@ -172,11 +181,11 @@ class Member:
             await self.get(keys, Lock.EXCLUSIVE)
 
     def lock_mark(self) -> LockMark:
-        """The locks belong to the batch."""
+        """Return an empty mark, because the locks belong to the batch."""
         return LockMark()
 
     async def try_lock(self, keys: Sequence[bytes]) -> bool:
-        """A member may wait here, because a batch that waits for long is dissolved and releases its locks."""
+        """Lock the keys. Waiting is safe here, because a batch that waits too long is dissolved and unlocks."""
         await self.lock(keys)
         return True
 
@@ -196,7 +205,7 @@ class Member:
         self.row_counts.append((table_id, old, new))
 
     def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
-        """A batch runs no DDL."""
+        """Return False, because a batch runs no DDL."""
         return False
 
 

@@ -22,7 +22,7 @@ SHARED_MEMBERS_MAX: Final = 16
 GATHER_S: Final = 0.001
 """After a write batch of several clients, the next one waits this long at most for those clients to come back."""
 SLOW_S: Final = 0.02
-"""A batch that takes longer no longer holds up the next."""
+"""If a batch has run for this long, the next one starts without waiting for it."""
 PATIENCE_S: Final = 0.5
 """A batch that has not sent its commit by then is dissolved. Its members wait alone, each under its own timeouts."""
 
@@ -37,7 +37,7 @@ def enqueue(services: SqlServices, member: Member) -> None:
         name: Hashable = tenant, services.kv.range_id_of(key)
     else:
         name = tenant, key, member.no_wound
-        if name not in queues or member.context.waits.lock_us:
+        if name not in queues or member.context.timeouts.lock_us:
             name = tenant, services.kv.range_id_of(key), member.no_wound
     (queues.get(name) or BatchQueue(tenant, services, name, writes=writes)).add(member)
 
@@ -57,33 +57,33 @@ class BatchQueue:
         self._waiting: list[Member] = []
         self._is_busy = False
         """Whether a batch is about to start, or is in flight and not slow."""
-        self._expected = 0
-        """The number of members that the next batch waits for, until `_gathering` fires."""
-        self._gathering: asyncio.TimerHandle | None = None
+        self._expected_members = 0
+        """The number of members that the next batch waits for, until `_gather_timer` fires."""
+        self._gather_timer: asyncio.TimerHandle | None = None
 
     def add(self, member: Member) -> None:
         queue: BatchQueue = self.services.batch_queues.setdefault(self._name, self)
         member.holder = queue
         queue._waiting.append(member)
-        if not queue._is_busy and len(queue._waiting) >= queue._expected:
+        if not queue._is_busy and len(queue._waiting) >= queue._expected_members:
             queue._start_next()
 
     def wait_for_lock(self, member: Member, key: bytes) -> None:
-        if member.interruption is not None or member.context.waits.lock_us:
-            member.on_end(member, False)
+        if member.interruption is not None or member.context.timeouts.lock_us:
+            member.on_end(member, is_final=False)
         else:
             name = self._tenant, key, member.no_wound
             BatchQueue(self._tenant, self.services, name, writes=True, busy_key=key).add(member)
 
     def interrupt(self, member: Member) -> None:
         self._waiting.remove(member)
-        member.on_end(member, False)
+        member.on_end(member, is_final=False)
 
     def _start_next(self) -> None:
-        if self._gathering is not None:
-            self._gathering.cancel()
-        self._gathering = None
-        self._expected = 0
+        if self._gather_timer is not None:
+            self._gather_timer.cancel()
+        self._gather_timer = None
+        self._expected_members = 0
         self._is_busy = bool(self._waiting)
         if self._is_busy:
             self.services.host.spawn(self._run_batch(), "batch")
@@ -99,19 +99,19 @@ class BatchQueue:
             self._start_next()
             return
         batch = WriteBatch(self, members) if self._writes else ReadBatch(self, members)
-        holds_queue = True
+        blocks_queue = True
         checks = 0
         timer: asyncio.TimerHandle
 
         def check() -> None:
-            nonlocal timer, holds_queue, checks
+            nonlocal timer, blocks_queue, checks
             checks += 1
             timer = self._loop.call_later(SLOW_S, check)  # noqa: F821 - it is deleted after the last call
             is_overdue = checks * SLOW_S >= PATIENCE_S
             if is_overdue or batch.is_interrupted:
-                batch.stop(gives_up=is_overdue)
-            if holds_queue and (is_overdue or not self.busy_key):
-                holds_queue = False
+                batch.stop(dissolve=is_overdue)
+            if blocks_queue and (is_overdue or not self.busy_key):
+                blocks_queue = False
                 self._start_next()
 
         timer = self._loop.call_later(SLOW_S, check)
@@ -119,13 +119,14 @@ class BatchQueue:
             answered = await scheduler.run(Job(self._tenant, lambda: True), batch.run(), waits=False)
         finally:
             timer.cancel()
-            del check  # It refers to itself, and collecting such cycles would pause a busy node every second.
-        if not holds_queue:
+            # The closure refers to itself, and collecting such cycles would pause a busy node every second.
+            del check
+        if not blocks_queue:
             return
         expected = min(answered + len(self._waiting), size)
         if self._writes and expected > max(1, len(self._waiting)):
             self._is_busy = False
-            self._expected = expected
-            self._gathering = self._loop.call_later(GATHER_S, self._start_next)
+            self._expected_members = expected
+            self._gather_timer = self._loop.call_later(GATHER_S, self._start_next)
         else:
             self._start_next()

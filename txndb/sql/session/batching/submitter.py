@@ -34,7 +34,7 @@ class Submitter:
         self._accepted: tuple[Catalog, Executable, Source]
         self._on_done: Callable[[Outcome], None]
         self._ended: asyncio.Future[None] | None = None
-        self.left: Member | None = None
+        self.unbatched: Member | None = None
         """The statement that has left its batch, until the session's caller runs it again."""
 
     def accepts(self, source: Source) -> bool:
@@ -45,26 +45,26 @@ class Submitter:
         if (
             transactions.current is not None
             or not context.may_batch
-            or self.left is not None
+            or self.unbatched is not None
             or transactions.before_commit is not None
             or context.locks.advisory_lease is not None
             or (catalog := services.leases.current_catalog()) is None
         ):
             return False
-        known = source.batch_plan
-        if known is None or known[0] is not catalog.stamp or known[1] != context.settings_version:
+        cached = source.batch_plan
+        if cached is None or cached[0] is not catalog.stamp or cached[1] != context.settings_version:
             plan = self._planner.valid_plan(catalog, source)
             if plan is None or not plan.is_by_key or not source.fits(columns_of(plan)):
                 return False
-            known = source.batch_plan = catalog.stamp, context.settings_version, plan
-        found = known[2]
-        if not found.read_only and (
+            cached = source.batch_plan = catalog.stamp, context.settings_version, plan
+        executable = cached[2]
+        if not executable.read_only and (
             context.reads_only
             or transactions.queries.cursors
             or services.kv.version_in_use < Since.WAIT_POLICIES
         ):
             return False
-        self._accepted = catalog, found, source
+        self._accepted = catalog, executable, source
         return not self._guard.is_ending
 
     def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
@@ -87,7 +87,7 @@ class Submitter:
 
     def _start(self, member: Member) -> bool:
         member.start()
-        if member.error is not None:  # it needs no batch to fail
+        if member.error is not None:  # It will raise the error again when it runs alone.
             self._leave(member)
             return False
         enqueue(self._services, member)
@@ -108,20 +108,20 @@ class Submitter:
         elif self._context.job.queue is not None:
             self._context.job.withdraw()
             member.interruption = error
-            self._on_end(member, False)
+            self._on_end(member, is_final=False)
 
     def _leave(self, member: Member) -> None:
         member.undo()
         self._member = None
-        self.left = member
+        self.unbatched = member
         self._guard.end_batched()
 
-    def _on_end(self, member: Member, stands: bool) -> None:
+    def _on_end(self, member: Member, is_final: bool) -> None:
         member.holder = None
         if self._ended is not None and not self._ended.done():
             self._ended.set_result(None)
-        error = member.error if stands else member.interruption
-        if not stands and (error is None or isinstance(error, SessionTimeoutError)):
+        error = member.error if is_final else member.interruption
+        if not is_final and (error is None or isinstance(error, SessionTimeoutError)):
             self._leave(member)  # the guard refuses it, if the session is ending
             self._on_done(None)
             return
@@ -129,7 +129,7 @@ class Submitter:
             member.undo()
         context = self._context
         source = member.source
-        found = member.executable
+        executable = member.executable
         self._member = None
         self._guard.end_batched()
         context.sequences.stop_recording()
@@ -137,31 +137,34 @@ class Submitter:
         if error is None:
             assert member.result is not None
             count, rows = member.result
-            context.end_statement(source.text, found.plan, spent_us, failed=False).rows += count
+            context.end_statement(source.text, executable.plan, spent_us, failed=False).rows += count
             self._on_done(
-                Result(command_tag(found.kind, count), source.described_columns or found.infos, rows)
+                Result(
+                    command_tag(executable.kind, count), source.described_columns or executable.infos, rows
+                )
             )
             return
-        context.end_statement(source.text, found.plan, spent_us, failed=True)
+        context.end_statement(source.text, executable.plan, spent_us, failed=True)
         if isinstance(error, TxndbError):
             self._planner.locate(source, error)
-            context.identity.withhold(error)
+            context.identity.redact_error(error)
         self._on_done(error)
 
     async def run_alone(self, work: Coroutine[Any, Any, T]) -> T:
         """Run the statement that has left its batch. It keeps its start time, its age and its sequence values."""
-        member = self.left
-        self.left = None
+        member = self.unbatched
+        self.unbatched = None
         assert member is not None
         self._transactions.inherited_age = member.age
         try:
-            return await self._guard.run(work, self._guard.batched_since_s, goes_on=True)
+            return await self._guard.run(work, self._guard.batched_since_s, is_continuation=True)
         finally:
             self.forget()
 
     def forget(self) -> None:
         """Forget the statement that has left its batch."""
-        self.left = self._transactions.inherited_age = None
+        self.unbatched = None
+        self._transactions.inherited_age = None
         self._context.sequences.stop_recording()
 
     async def run(self, params: Sequence[object]) -> Result | None:

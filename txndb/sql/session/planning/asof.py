@@ -29,7 +29,7 @@ def as_of_timestamp(
     if _is_call(node, "follower_read_timestamp", 0):
         return services.admin.control.follower_timestamp()
     if (oldest := _oldest_allowed(services, env, node, params)) is not None:
-        return _not_below(oldest, services.admin.control.follower_timestamp(), services)
+        return _follower_ts_or_now(oldest, services.admin.control.follower_timestamp(), services)
     value = _constant(node, params)
     negative = False
     if isinstance(node, ast.Unary) and node.op == "-":
@@ -40,7 +40,7 @@ def as_of_timestamp(
         at_us = trusted_now_us(services) - int(value) if negative else int(value)
         if abs(at_us) > 10**17:
             at_us //= 1000  # nanoseconds
-        return _checked(at_us, now_us, node)
+        return _checked_timestamp(at_us, now_us, node)
     if not isinstance(value, str):
         raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME needs a constant", position=node.pos)
     text = value.strip()
@@ -48,11 +48,11 @@ def as_of_timestamp(
         interval = types.parse_text(lookup_type("interval"), text, env)
         shift = builtin.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
         now_us = trusted_now_us(services)
-        stamp = now_us - UNIX_EPOCH_US
-        moved = shift.fn(env, stamp, interval) if shift.needs else shift.fn(stamp, interval)
-        return _checked(moved + UNIX_EPOCH_US, now_us, node)
-    stamp = types.parse_text(TIMESTAMPTZ, text, env)
-    return _checked(stamp + UNIX_EPOCH_US, now_us, node)
+        timestamptz = now_us - UNIX_EPOCH_US
+        shifted = shift.fn(env, timestamptz, interval) if shift.needs else shift.fn(timestamptz, interval)
+        return _checked_timestamp(shifted + UNIX_EPOCH_US, now_us, node)
+    timestamptz = types.parse_text(TIMESTAMPTZ, text, env)
+    return _checked_timestamp(timestamptz + UNIX_EPOCH_US, now_us, node)
 
 
 async def query_timestamp(
@@ -68,7 +68,7 @@ async def query_timestamp(
     if oldest is None:
         return as_of_timestamp(services, env, node, params)
     spans = [(prefix, prefix_end(prefix)) for prefix in (SYSTEM, *map(table_prefix, tables))]
-    return _not_below(oldest, await services.admin.control.newest_follower_ts(spans), services)
+    return _follower_ts_or_now(oldest, await services.admin.control.newest_follower_ts(spans), services)
 
 
 def allows_later_timestamp(node: ast.Expr) -> bool:
@@ -91,7 +91,7 @@ def trusted_now_us(services: SqlServices) -> int:
     return services.wall_us()
 
 
-def _not_below(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
+def _follower_ts_or_now(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
     """Return `follower_ts`, or the present if that is too old, because the leaseholders must then be asked anyway."""
     return follower_ts if follower_ts >= oldest else make_timestamp(trusted_now_us(services))
 
@@ -117,7 +117,7 @@ def _oldest_allowed(
     return make_timestamp(max(1, trusted_now_us(services) - sort_key(span)))
 
 
-def _checked(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
+def _checked_timestamp(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
     if at_us > now_us:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: cannot read the future", position=node.pos

@@ -14,10 +14,10 @@ from txndb.sql.types.ordering import key_form
 
 def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) -> None:
     """Add the table, index and key values to an error that has only the raw key, if that belongs to a table."""
-    place = decode_table_prefix(error.key)
-    if place is None:
+    prefix = decode_table_prefix(error.key)
+    if prefix is None:
         return
-    table_id, index_id, offset = place
+    table_id, index_id, offset = prefix
     table = catalog.by_id(table_id)
     if not isinstance(table, TableDesc):
         return
@@ -38,10 +38,10 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
                 values = ()  # the key does not encode the values themselves
             if not info.acl_checker(catalog).may_see(table, index.columns):
                 values = ()
-            names = ", ".join(c.name for c in columns[: len(values)])
+            names = ", ".join(column.name for column in columns[: len(values)])
             texts = ", ".join(
-                "null" if v is None else types.format_text(type_by_oid(c.type_oid), v)
-                for c, v in zip(columns, values, strict=False)
+                "null" if value is None else types.format_text(type_by_oid(column.type_oid), value)
+                for column, value in zip(columns, values, strict=False)
             )
             key = f" key ({names})=({texts})" if values else ""
             error.detail += f' Conflict on table "{table.name}"{key}.'

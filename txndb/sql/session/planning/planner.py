@@ -32,37 +32,39 @@ from txndb.sql.types.core import names_objects
 from txndb.sqlstate import SqlState
 
 
-def must_fit(columns: tuple[ColumnInfo, ...] | None, described: tuple[ColumnInfo, ...] | None) -> None:
+def check_same_columns(
+    columns: tuple[ColumnInfo, ...] | None, described: tuple[ColumnInfo, ...] | None
+) -> None:
     """Raise 0A000 unless `columns` have the same names and types as those `described` to the client.
     Their source tables may differ."""
-    if columns != described and [(c.name, c.type_oid, c.typmod) for c in columns or ()] != [
-        (c.name, c.type_oid, c.typmod) for c in described or ()
-    ]:
+    if columns != described and [
+        (column.name, column.type_oid, column.typmod) for column in columns or ()
+    ] != [(column.name, column.type_oid, column.typmod) for column in described or ()]:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, PLAN_CHANGED)
 
 
-def columns_of(found: Executable) -> tuple[ColumnInfo, ...] | None:
+def columns_of(executable: Executable) -> tuple[ColumnInfo, ...] | None:
     """Return the description of the result columns, which is built once per plan."""
-    infos: tuple[ColumnInfo, ...] | None = found.infos
-    if infos is None and found.output is not None:
-        infos = found.infos = column_infos(found.output)
+    infos: tuple[ColumnInfo, ...] | None = executable.infos
+    if infos is None and executable.output is not None:
+        infos = executable.infos = column_infos(executable.output)
     return infos
 
 
-def check_described_columns(found: Executable, source: Source) -> tuple[ColumnInfo, ...] | None:
+def check_described_columns(executable: Executable, source: Source) -> tuple[ColumnInfo, ...] | None:
     """Return the result columns that were described to the client, or raise 0A000 if they have changed. This is checked
     before the statement runs, so that the client can prepare and run it again."""
     described = source.described_columns
-    if described is None and found.output is None:
+    if described is None and executable.output is None:
         return None
-    columns = found.infos or columns_of(found)
+    columns = executable.infos or columns_of(executable)
     if described is None or described is columns:
         return columns
-    must_fit(columns, described)
+    check_same_columns(columns, described)
     return described
 
 
-def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
+def single_statement(source: Source, statements: list[ast.Statement]) -> ast.Statement:
     """The only statement of a source's text."""
     if len(statements) != 1:
         if not statements:
@@ -72,9 +74,9 @@ def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
     return source.node
 
 
-def may_run(found: Executable, block: Block) -> bool:
+def may_run(executable: Executable, block: Block) -> bool:
     """Return whether a valid plan may run without a newer lease, and if so add its read set to the block's."""
-    return block.may_use(found.uses) and (not found.reads_catalog or block.may_read_catalog())
+    return block.may_use(executable.uses) and (not executable.reads_catalog or block.may_read_catalog())
 
 
 class Planner:
@@ -100,7 +102,11 @@ class Planner:
 
     def node(self, source: Source) -> ast.Statement:
         """The only statement of a source's text."""
-        return source.node if source.node is not None else only(source, self._services.parsed(source.text))
+        return (
+            source.node
+            if source.node is not None
+            else single_statement(source, self._services.parsed(source.text))
+        )
 
     def locate(self, source: Source, error: TxndbError) -> None:
         """Add the position in the client's text to an error, and the table to a conflict."""
@@ -109,7 +115,7 @@ class Planner:
         if isinstance(error, RetryError) and error.key and not error.table:
             describe_conflict(error, self._functions.catalog, self._context.info)
 
-    def _key(self, source: Source) -> tuple[Any, ...]:
+    def _cache_key(self, source: Source) -> tuple[Any, ...]:
         info = self._context.info
         return (
             source.text,
@@ -125,74 +131,86 @@ class Planner:
         """Return the cached plan of a statement, if it is valid in this catalog."""
         if source.variables is not None:
             return None
-        found: Executable | None = self._services.plans.get(self._key(source))
-        return found if found is not None and found.inputs.unchanged_in(catalog) else None
+        executable: Executable | None = self._services.plans.get(self._cache_key(source))
+        return executable if executable is not None and executable.inputs.unchanged_in(catalog) else None
 
     def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """Like `planned`, but return None unless a cached plan can run at once."""
         catalog = block.bound()
-        found = self.valid_plan(catalog, source) if catalog is not None else None
-        if catalog is None or found is None or found.plan.wants_constants or not may_run(found, block):
+        executable = self.valid_plan(catalog, source) if catalog is not None else None
+        if (
+            catalog is None
+            or executable is None
+            or executable.plan.wants_constants
+            or not may_run(executable, block)
+        ):
             return None
         self._context.use_catalog(catalog, block)
-        return catalog, found
+        return catalog, executable
 
     def describable_plan(self, source: Source, block: Block | None) -> Executable | None:
         """Return a cached plan from which a statement can be described at once, in `block` or outside one."""
         if block is not None:
-            return (self.cached_plan(source, block) or (None, None))[1]
+            cached = self.cached_plan(source, block)
+            return None if cached is None else cached[1]
         lease = self._services.leases.cached(None)
-        if lease is None or (found := self.valid_plan(lease.catalog, source)) is None:
+        if lease is None or (executable := self.valid_plan(lease.catalog, source)) is None:
             return None
-        return found if lease.may_use(found.uses) and (lease.is_newest() or not found.reads_catalog) else None
+        return (
+            executable
+            if lease.may_use(executable.uses) and (lease.is_newest() or not executable.reads_catalog)
+            else None
+        )
 
     async def planned(self, source: Source, block: Block) -> tuple[Catalog, Executable]:
         """Return the catalog to run a query or DML statement with, and its compiled plan."""
         while True:
             catalog = block.bound() or await block.current_catalog()
             try:
-                found = await interruptible(partial(self.executable, catalog, source, block))
-                if not may_run(found, block):
+                executable = await interruptible(partial(self.executable, catalog, source, block))
+                if not may_run(executable, block):
                     raise CatalogOutdatedError("the catalog may have changed before the statement ran")
-                return catalog, found
+                return catalog, executable
             except CatalogOutdatedError:
                 await block.renew()
 
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
         """Return the cached or newly compiled plan of a query or DML statement, and add its read set to `block`. Raises
         `CatalogOutdatedError` if the block's lease no longer allows that."""
-        found = self.valid_plan(catalog, source)
-        if found is None:
-            plan, uses, statement = self._plan(catalog, source, block)
-            untracked = statement.catalog.tracking(None)
+        executable = self.valid_plan(catalog, source)
+        if executable is None:
+            plan, uses, bind_context = self._plan(catalog, source, block)
+            untracked = bind_context.catalog.tracking(None)
             # A routine chooses the parameters' types by the fields that its row variables have.
             for type_ in plan.param_types:
                 use_type(untracked, type_.oid)
-            found = Executable(untracked, plan, uses)
-            found.inputs = CacheInputs(statement.catalog)
-            found.reads_catalog = (
-                statement.reads_catalog
-                or statement.resolves_names
+            executable = Executable(untracked, plan, uses)
+            executable.inputs = CacheInputs(bind_context.catalog)
+            executable.reads_catalog = (
+                bind_context.reads_catalog
+                or bind_context.resolves_names
                 or any(map(names_objects, plan.param_types))
             )
-            self.keep(source, found)
-        if found.plan.wants_constants and source.literals and source.sql:
+            self.cache_plan(source, executable)
+        if executable.plan.wants_constants and source.literals and source.sql:
             source.restore_literals(self._services)
             return self.executable(catalog, source, block)
-        block.use(found.uses)
-        # Also for a plan made by another session: literals may name relations.
+        block.use(executable.uses)
+        # A cached plan needs the catalog too, because its literals may name relations.
         self._context.use_catalog(catalog, block)
-        return found
+        return executable
 
-    def keep(self, source: Source, found: Executable) -> None:
+    def cache_plan(self, source: Source, executable: Executable) -> None:
         """Put a plan into the cache."""
         if source.variables is None:
             length = len(source.text)
-            self._services.plans.put(self._key(source), found, length if length > PLAN_TEXT_LIGHT else 0)
-            if found.plan.procedure is None:
-                self._services.plans.put(source.text, found.read_only)
+            self._services.plans.put(
+                self._cache_key(source), executable, length if length > PLAN_TEXT_LIGHT else 0
+            )
+            if executable.plan.procedure is None:
+                self._services.plans.put(source.text, executable.read_only)
 
-    async def described(self, source: Source, block: Block) -> Plan:
+    async def plan_for_describe(self, source: Source, block: Block) -> Plan:
         """Plan a statement only to describe it. It may be prepared before the role that runs it is set."""
         catalog = await block.tracking_catalog()
         return (await interruptible(partial(self._plan, catalog, source, block, to_run=False)))[0]
@@ -205,24 +223,24 @@ class Planner:
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.recording(uses)
         catalog.name_types()
-        statement = BindContext(
+        bind_context = BindContext(
             tracking, context.info, self._services.virtual, list(source.param_types), context.env
         )
-        statement.absent_params = source.absent_params
-        statement.lifted_strings = frozenset(
+        bind_context.absent_params = source.absent_params
+        bind_context.lifted_strings = frozenset(
             index
             for index, literal in enumerate(source.literals, source.absent_params)
             if literal.kind == "unknown"
         )
-        statement.all_typed = source.client_params
-        statement.variables = source.variables
+        bind_context.all_typed = source.client_params
+        bind_context.variables = source.variables
         try:
-            plan = plan_statement(statement, self.node(source), to_run=to_run)
-            return plan, frozenset(uses), statement
+            plan = plan_statement(bind_context, self.node(source), to_run=to_run)
+            return plan, frozenset(uses), bind_context
         except LiteralNeededError:
             source.restore_literals(self._services)
             return self._plan(catalog, source, block, to_run=to_run)
         except TxndbError:
-            # What is wrong may be right in a newer catalog, or in this one no more.
+            # The error may stem from an outdated catalog. In that case this raises, and the caller plans again.
             block.use(frozenset(uses))
             raise

@@ -20,7 +20,7 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
 from txndb.sqlstate import SqlState
 
-_LIFTED = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
+_LITERAL_TYPES = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 
 
 NORMALIZED_CHARS: Final = 2048
@@ -51,17 +51,19 @@ class Source(msgspec.Struct, eq=False):
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
     batch_plan: tuple[object, int, Executable] | None = None
-    """The stamp of a catalog, a version of the session's settings, and the plan for batches under both."""
+    """The cached plan for batching, as (catalog stamp, settings version, plan). It is valid while both match."""
 
-    def values(self, found: Executable, params: Sequence[object], env: types.EvalContext) -> Sequence[Any]:
+    def values(
+        self, executable: Executable, params: Sequence[object], env: types.EvalContext
+    ) -> Sequence[Any]:
         """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred
         types. The statement's context must already exist, because 'now' is its time."""
         if not self.literals:
-            if len(params) < len(found.param_types):
+            if len(params) < len(executable.param_types):
                 raise sql_error(
                     SqlState.PROTOCOL_VIOLATION,
                     f"bind message supplies {len(params)} parameters, "
-                    f"but the statement requires {len(found.param_types)}",
+                    f"but the statement requires {len(executable.param_types)}",
                 )
             return params
         values: list[Any] = list(params)
@@ -69,7 +71,7 @@ class Source(msgspec.Struct, eq=False):
         for i, literal in enumerate(self.literals):
             value: Any = literal.value
             if literal.kind == "unknown":
-                type_ = found.param_types[first + i]
+                type_ = executable.param_types[first + i]
                 if (
                     type_.kind != "str"
                     or type_.typmod >= 0
@@ -90,10 +92,10 @@ class Source(msgspec.Struct, eq=False):
 
     def restore_literals(self, services: SqlServices) -> None:
         """Put the lifted literals back into the statement, for this and later executions."""
-        whole = make_source(services, self.sql, lift=False)
+        with_literals = make_source(services, self.sql, lift=False)
         if len(self.sql) <= NORMALIZED_CHARS:
             services.normalized.put(self.sql, Normalized(self.sql, 0, ()))
-        self.text = whole.text
+        self.text = with_literals.text
         self.node = None
         self.normalized = None
         self.literals = ()
@@ -112,11 +114,11 @@ class Source(msgspec.Struct, eq=False):
         if self.normalized is None:
             return 0
         shift = 0
-        for at, literal in enumerate(self.normalized.literals):
-            here: int = literal.pos + shift
-            if at == index:
-                return here
-            width = len(str(self.normalized.first + at)) + 1
+        for number, literal in enumerate(self.normalized.literals):
+            position: int = literal.pos + shift
+            if number == index:
+                return position
+            width = len(str(self.normalized.first + number)) + 1
             shift += width - (literal.end - literal.pos + 1)
         return 0
 
@@ -125,21 +127,23 @@ def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
     """The source of a text; with `lift` constants become parameters, so that statements share plans."""
     if not lift:
         return Source(sql)
-    found: Normalized | None = services.normalized.get(sql)
-    if found is None:
-        found = normalize(sql)
+    normalized: Normalized | None = services.normalized.get(sql)
+    if normalized is None:
+        normalized = normalize(sql)
         if len(sql) <= NORMALIZED_CHARS:
-            services.normalized.put(sql, found)
-    made = Source(found.text)
-    if found.literals:
-        made.normalized = found
-        made.literals = found.literals
-        made.sql = sql
-        made.absent_params = found.first - 1
-        made.kinds = found.kinds
-        made.param_types = (None,) * made.absent_params + tuple([_LIFTED[kind] for kind in made.kinds])
+            services.normalized.put(sql, normalized)
+    source = Source(normalized.text)
+    if normalized.literals:
+        source.normalized = normalized
+        source.literals = normalized.literals
+        source.sql = sql
+        source.absent_params = normalized.first - 1
+        source.kinds = normalized.kinds
+        source.param_types = (None,) * source.absent_params + tuple(
+            [_LITERAL_TYPES[kind] for kind in source.kinds]
+        )
     elif "$" in sql:
-        made.absent_params = PARAMETERS_MAX
-    if made.absent_params:
-        made.kinds = ("absent", *made.kinds)
-    return made
+        source.absent_params = PARAMETERS_MAX
+    if source.absent_params:
+        source.kinds = ("absent", *source.kinds)
+    return source

@@ -36,7 +36,7 @@ READ_AHEAD_ROWS: Final = 1000
 
 
 class Cursor(msgspec.Struct, eq=False):
-    """One cursor. `place` is its position, as in the diagram above, and `rows[0]` is row number `first`."""
+    """One cursor. `position` is numbered as in the diagram above, and `rows[0]` is row number `first`."""
 
     block: Block
     stream: AsyncIterator[list[Any]] | None
@@ -53,8 +53,8 @@ class Cursor(msgspec.Struct, eq=False):
     binary: bool = False
     """Whether rows travel in binary where the client cannot choose."""
     text: str = ""
-    made_us: int = 0
-    place: int = 0
+    created_us: int = 0
+    position: int = 0
     first: int = 1
     rows: list[Row] = []
 
@@ -90,50 +90,50 @@ class Cursor(msgspec.Struct, eq=False):
 
     async def _forward(self, count: int | None) -> list[Row]:
         if count == 0:
-            return self._current()
-        await self._read(None if count is None else self.place + count)
-        end = self.read_count if count is None else min(self.place + count, self.read_count)
-        passed = self.rows[self.place + 1 - self.first : end + 1 - self.first]
-        short = count is None or len(passed) < count
-        self.place = self.read_count + 1 if short else end
-        self._forget()
-        return passed
+            return self._current_row()
+        await self._read(None if count is None else self.position + count)
+        end = self.read_count if count is None else min(self.position + count, self.read_count)
+        rows = self.rows[self.position + 1 - self.first : end + 1 - self.first]
+        ran_out = count is None or len(rows) < count
+        self.position = self.read_count + 1 if ran_out else end
+        self._drop_passed_rows()
+        return rows
 
     async def _backward(self, count: int | None) -> list[Row]:
-        self._must_scroll()
-        low = 1 if count is None else max(self.place - count, 1)
-        passed = self.rows[low - 1 : max(self.place - 1, 0)]
-        short = count is None or len(passed) < count
-        self.place = 0 if short else low
-        return passed[::-1]
+        self._check_scrollable()
+        low = 1 if count is None else max(self.position - count, 1)
+        rows = self.rows[low - 1 : max(self.position - 1, 0)]
+        ran_out = count is None or len(rows) < count
+        self.position = 0 if ran_out else low
+        return rows[::-1]
 
     async def _absolute(self, row: int) -> list[Row]:
         if row < 0:
-            self._must_scroll()
+            self._check_scrollable()
             await self._read(None)
             row = max(self.read_count + 1 + row, 0)
-        elif row <= self.place and self.place:
-            self._must_scroll()
-        return await self._to(row)
+        elif row <= self.position and self.position:
+            self._check_scrollable()
+        return await self._move_to(row)
 
-    async def _relative(self, by: int) -> list[Row]:
-        if by < 0:
-            self._must_scroll()
-        return self._current() if by == 0 else await self._to(max(self.place + by, 0))
+    async def _relative(self, offset: int) -> list[Row]:
+        if offset < 0:
+            self._check_scrollable()
+        return self._current_row() if offset == 0 else await self._move_to(max(self.position + offset, 0))
 
-    async def _to(self, row: int) -> list[Row]:
+    async def _move_to(self, row: int) -> list[Row]:
         """Move to the row with this number."""
         await self._read(row)
-        self.place = min(row, self.read_count + 1)
-        passed = self._current()
-        self._forget()
-        return passed
+        self.position = min(row, self.read_count + 1)
+        rows = self._current_row()
+        self._drop_passed_rows()
+        return rows
 
-    def _current(self) -> list[Row]:
-        at = self.place - self.first
-        return self.rows[at : at + 1] if at >= 0 else []
+    def _current_row(self) -> list[Row]:
+        index = self.position - self.first
+        return self.rows[index : index + 1] if index >= 0 else []
 
-    def _must_scroll(self) -> None:
+    def _check_scrollable(self) -> None:
         if not self.scroll:
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -141,11 +141,11 @@ class Cursor(msgspec.Struct, eq=False):
                 hint="Declare it with SCROLL option to enable backward scan.",
             )
 
-    def _forget(self) -> None:
+    def _drop_passed_rows(self) -> None:
         """Drop the rows that a cursor which only goes forward has left behind."""
-        if not self.scroll and self.place > self.first:
-            del self.rows[: self.place - self.first]
-            self.first = self.place
+        if not self.scroll and self.position > self.first:
+            del self.rows[: self.position - self.first]
+            self.first = self.position
 
     async def _read(self, until: int | None) -> None:
         """Read up to row number `until`, or all rows for None."""
@@ -171,7 +171,7 @@ class Cursor(msgspec.Struct, eq=False):
         """Read the first rows now. A short result then no longer depends on how long old versions are kept."""
         await self._read(READ_AHEAD_ROWS)
 
-    async def keep(self) -> None:
+    async def persist(self) -> None:
         """Materialize a WITH HOLD cursor before its transaction commits."""
         await self._read(None)
         self.persisted = True
@@ -200,12 +200,12 @@ def must_be_supported(node: ast.DeclareCursor) -> None:
 
 def find(cursors: dict[str, Cursor], name: str) -> Cursor:
     """Return a cursor by name. Raise 34000 if there is none, and 55000 if its query failed."""
-    found = cursors.get(name)
-    if found is None:
+    cursor = cursors.get(name)
+    if cursor is None:
         raise sql_error(SqlState.INVALID_CURSOR_NAME, f'cursor "{name}" does not exist')
-    if found.broken:
+    if cursor.broken:
         raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{name}" cannot be run')
-    return found
+    return cursor
 
 
 async def run_fetch(cursors: dict[str, Cursor], node: ast.FetchCursor) -> Result:
@@ -227,12 +227,12 @@ async def run_execute(cursors: dict[str, Cursor], name: str, max_rows: int) -> R
     """Run the protocol's Execute on a cursor. A `max_rows` of 0 means all rows."""
     result = await run_fetch(cursors, ast.FetchCursor(name=name, direction="FORWARD", count=max_rows or None))
     count = len(result.rows)
-    return Result(f"SELECT {count}", result.columns, result.rows, 0 < max_rows == count)
+    return Result(f"SELECT {count}", result.columns, result.rows, suspended=0 < max_rows == count)
 
 
 async def close(cursors: dict[str, Cursor], name: str) -> None:
     """Close one cursor."""
-    found = cursors.pop(name, None)
-    if found is None:
+    cursor = cursors.pop(name, None)
+    if cursor is None:
         raise sql_error(SqlState.INVALID_CURSOR_NAME, f'cursor "{name}" does not exist')
-    await found.close()
+    await cursor.close()

@@ -24,14 +24,14 @@ class OpenQueries:
         """The last statement that ran in place of the unnamed portal, and its result unless it failed."""
 
     def portal(self, name: str) -> Portal | None:
-        """Return a portal. The unnamed one is made late for a client that executes a finished statement again."""
+        """Return a portal. If the fast path skipped the unnamed portal, create it now from the finished statement."""
         if not name and name not in self.portals and self.finished is not None:
             (prepared, result) = self.finished
             self.finished = None
-            made = self.portals[name] = Portal(name, prepared, (), done=True)
+            portal = self.portals[name] = Portal(name, prepared, (), done=True)
             if result is not None and result.columns is not None:
-                made.hold(result)
-                made.buffer = []
+                portal.hold(result)
+                portal.buffer = []
         return self.portals.get(name)
 
     @property
@@ -51,9 +51,9 @@ class OpenQueries:
     def rows(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
         """Yield the rows of pg_cursors."""
         for name, cursor in self.cursors.items():
-            yield name, cursor.text, cursor.hold, cursor.binary, cursor.scroll, cursor.made_us
+            yield name, cursor.text, cursor.hold, cursor.binary, cursor.scroll, cursor.created_us
         for name, portal in self.portals.items():
-            yield name, portal.prepared.source.text, False, False, False, portal.prepared.made_us
+            yield name, portal.prepared.source.text, False, False, False, portal.prepared.created_us
 
     def end(self) -> None:
         """Drop the portals and cursors that end with the transaction."""
@@ -62,11 +62,11 @@ class OpenQueries:
             self.close_portal(name)
         self.cursors = {name: cursor for name, cursor in self.cursors.items() if cursor.persisted}
 
-    async def keep_held(self) -> None:
+    async def persist_holdable_cursors(self) -> None:
         """Materialize WITH HOLD cursors before the transaction commits."""
         for cursor in self.cursors.values():
             if cursor.hold and not cursor.persisted and not cursor.broken:
-                await cursor.keep()
+                await cursor.persist()
 
     async def close_cursors(self) -> None:
         """Close all cursors."""
@@ -82,7 +82,7 @@ class OpenQueries:
             if portal.block is block:
                 await portal.materialize()
 
-    def keep_released(self, depth: int) -> None:
+    def release_to_depth(self, depth: int) -> None:
         """Move queries opened after a released savepoint to the enclosing level."""
         for cursor in self.cursors.values():
             cursor.depth = min(cursor.depth, depth)

@@ -34,9 +34,9 @@ class Portal(msgspec.Struct, eq=False):
     columns: tuple[ColumnInfo, ...] | None = None
     stream: AsyncIterator[list[Any]] | None = None
     buffer: list[Any] = []
-    given: int = 0
-    last: list[Any] = []
-    """The current row, which is number `given`. The list is empty before the first row and after the last."""
+    returned_count: int = 0
+    current_row: list[Any] = []
+    """A list with the row that was returned last. It is empty before the first row and after the last."""
     done: bool = False
     readable: bool = False
     """Whether its query runs, or has run to its end and left rows."""
@@ -83,11 +83,11 @@ class Portal(msgspec.Struct, eq=False):
         try:
             while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
                 assert self.stream is not None
-                batch = await anext(self.stream, None)
-                if batch is None:
+                row_batch = await anext(self.stream, None)
+                if row_batch is None:
                     self.done = True
                 else:
-                    self.buffer += batch
+                    self.buffer += row_batch
         except BaseException:
             self._fail()
             raise
@@ -97,23 +97,23 @@ class Portal(msgspec.Struct, eq=False):
         count = max_rows or len(self.buffer)
         rows = self.buffer[:count]
         self.buffer = self.buffer[count:]
-        self.given += len(rows)
-        self.last = rows[-1:] if len(rows) == max_rows else []
+        self.returned_count += len(rows)
+        self.current_row = rows[-1:] if len(rows) == max_rows else []
         verb, _, number = self.tag.rpartition(" ")
         tag = f"{verb} {len(rows)}" if number.isdigit() else self.tag
-        return Result(tag, self.columns, rows, bool(self.buffer) or not self.done)
+        return Result(tag, self.columns, rows, suspended=bool(self.buffer) or not self.done)
 
     def as_cursor(self, block: Block) -> Cursor:
         """Return a cursor that continues from the portal's position."""
-        made = Cursor(block, None if self.done else self.stream, self.columns or (), scroll=False)
-        made.depth = self.depth
-        made.broken = not self.readable
-        made.text = self.prepared.source.text
-        made.made_us = self.prepared.made_us
-        made.rows = self.last + self.buffer
-        made.first = self.given + 1 - len(self.last)
-        made.place = made.first if self.given else 0
-        return made
+        cursor = Cursor(block, None if self.done else self.stream, self.columns or (), scroll=False)
+        cursor.depth = self.depth
+        cursor.broken = not self.readable
+        cursor.text = self.prepared.source.text
+        cursor.created_us = self.prepared.created_us
+        cursor.rows = self.current_row + self.buffer
+        cursor.first = self.returned_count + 1 - len(self.current_row)
+        cursor.position = cursor.first if self.returned_count else 0
+        return cursor
 
     async def materialize(self) -> None:
         """Materialize the remaining rows before the transaction writes (invariant 1). An error in the query does not
@@ -123,14 +123,14 @@ class Portal(msgspec.Struct, eq=False):
             return
         rows = list(self.buffer)
         try:
-            async for batch in stream:
-                rows += batch
+            async for row_batch in stream:
+                rows += row_batch
                 if len(rows) > CURSOR_ROWS_MAX:
                     raise LimitError(
                         f"a portal would hold more than {CURSOR_ROWS_MAX} rows at once in memory"
                     )
         except SqlError as error:
-            self.stream = _failing(error)
+            self.stream = _failing_stream(error)
             self.buffer = rows
             return
         except BaseException:
@@ -147,7 +147,7 @@ class Portal(msgspec.Struct, eq=False):
             await stream.aclose()
 
 
-async def _failing(error: SqlError) -> AsyncIterator[list[Any]]:
+async def _failing_stream(error: SqlError) -> AsyncIterator[list[Any]]:
     """Return a stream that raises a deferred error."""
     yield []
     raise error

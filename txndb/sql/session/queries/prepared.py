@@ -13,27 +13,36 @@ from txndb.sqlstate import SqlState
 
 
 class PreparedStatement:
-    """A prepared statement: its text, syntax and what the client was told."""
+    """A prepared statement: its text, syntax and the types that were described to the client."""
 
-    __slots__ = ("columns", "constrained", "made_us", "name", "param_oids", "param_types", "source", "text")
+    __slots__ = (
+        "columns",
+        "constrained",
+        "created_us",
+        "name",
+        "param_oids",
+        "param_types",
+        "source",
+        "text",
+    )
 
     def __init__(self, name: str, source: Source) -> None:
         self.name = name
         self.text = source.text
         """The text as the client sent it."""
-        self.made_us = 0
+        self.created_us = 0
         self.source = source
         self.param_types: tuple[SqlType, ...] = ()
         self.param_oids: tuple[int, ...] = ()
         self.constrained: list[tuple[int, int, ast.TypeName]] = []
-        """Parameters that PREPARE has declared of a domain or a row type: their number, the type's id, its name."""
+        """The parameters that PREPARE declared with a domain or row type, as (number, type id, type name)."""
         self.columns: tuple[ColumnInfo, ...] | None = None
         """The result columns that were described to the client, if any."""
 
     def describe(self, param_types: tuple[SqlType, ...], columns: tuple[ColumnInfo, ...] | None) -> None:
         """Record the parameter types and result columns that planning found."""
         self.param_types = self.source.param_types = param_types
-        self.param_oids = self.source.kinds = tuple(t.oid for t in param_types)
+        self.param_oids = self.source.kinds = tuple(type_.oid for type_ in param_types)
         self.set_described(columns)
 
     def set_described(self, columns: tuple[ColumnInfo, ...] | None) -> None:
@@ -55,10 +64,16 @@ class PreparedStatements:
 
     def rows(self) -> Iterator[tuple[str, str, int, list[int], bool]]:
         """Yield (name, text, time, parameter types, whether PREPARE created it) for each named statement."""
-        for made, by_statement in ((self.by_statement, True), (self.by_message, False)):
-            for one in made.values():
-                if one.name:
-                    yield one.name, one.text, one.made_us, list(one.param_oids), by_statement
+        for statements, from_sql in ((self.by_statement, True), (self.by_message, False)):
+            for prepared in statements.values():
+                if prepared.name:
+                    yield (
+                        prepared.name,
+                        prepared.text,
+                        prepared.created_us,
+                        list(prepared.param_oids),
+                        from_sql,
+                    )
 
     def deallocate(self, name: str) -> None:
         """Deallocate one statement, or raise 26000 if there is none."""
