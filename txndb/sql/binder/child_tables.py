@@ -29,13 +29,13 @@ def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
     assigned = [position for position, _ in bound.assignments]
     keyed = {col.name for level in levels.values() for part in level.key for col in columns_of(part).values()}
     may_move = any(table.column_at(position).name in keyed for position in assigned)
-    members = storage_tables_of(st.catalog, table)
-    st.calls |= may_move or bound.conflict is not None or any(member.triggers for member in members)
-    plans = {member.id: _member(st, bound, member) for member in members}
+    children = storage_tables_of(st.catalog, table)
+    st.calls |= may_move or bound.conflict is not None or any(child.triggers for child in children)
+    plans = {child.id: _bind_child(st, bound, child) for child in children}
     return InheritancePlan(table, levels, partition_condition(exprs, table), plans)
 
 
-def _member(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
+def _bind_child(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
     st.relations[table.id] = None
     if bound.kind != "DELETE":
         use_parents(st.catalog, table)

@@ -248,14 +248,14 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
     shared = {col.name: col for col in scan.columns[:-2]}
-    members = []
-    for member in () if only else storage_tables_of(st.catalog, table):
-        st.scanned_tables.add(member.id)
-        own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
+    child_scans = []
+    for child in () if only else storage_tables_of(st.catalog, table):
+        st.scanned_tables.add(child.id)
+        own = zip(child.columns, make_scan(st, child, "").columns, strict=True)
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
-        members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))
+        child_scans.append(Scan(tuple(cols), child, child.name, expressions=_held(st, child, cols)))
     levels = levels_of(over_columns(st, scan.table, scan.columns), table)
-    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels)
+    return Scan(scan.columns, scan.table, alias, child_scans=tuple(child_scans), levels=levels)
 
 
 def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:

@@ -4,7 +4,7 @@ Statements are bound against a synthetic descriptor (`expand_inheritance`): the 
 row. The scan stays one node through all rewrite rules, and physical planning turns it into one scan per table.
 
     SELECT a FROM p, where p has the partitions p1 and p2
-    => Scan(p) with the members Scan(p1) and Scan(p2)
+    => Scan(p) with the child scans Scan(p1) and Scan(p2)
 """
 
 from __future__ import annotations

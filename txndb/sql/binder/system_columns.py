@@ -89,16 +89,16 @@ def system_columns(
     ctid: Ctid | ChildCtid = Ctid(_key_space(catalog, table))
     xmin = xmin_of(tuple(visible.values()))
     if is_append_rel(table):
-        members = storage_tables_of(catalog, table_of(catalog, table.id))
+        children = storage_tables_of(catalog, table_of(catalog, table.id))
         positions = {
-            member.id: [column.position for column in visible_columns(member).values()] for member in members
+            child.id: [column.position for column in visible_columns(child).values()] for child in children
         }
         xmin = Call(XID, "xmin", key, partial(_child_checksum, positions), volatility="s")
         if table.strategy and table.has_primary_key:
             key = tuple(visible[table.column_at(position).name] for position in table.primary.columns)
         else:
             ctid = ChildCtid(
-                {member.id: (_key_space(catalog, member), member.primary.columns) for member in members}
+                {child.id: (_key_space(catalog, child), child.primary.columns) for child in children}
             )
     values = {
         "ctid": Call(TID, "ctid", key, ctid, volatility="s", needs="session"),

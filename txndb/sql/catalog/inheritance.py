@@ -50,7 +50,11 @@ def storage_tables_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
     """Return the tables in the hierarchy that store rows, in scan order."""
     if not table.strategy:
         return hierarchy_of(catalog, table)
-    return [member for child in children_of(catalog, table) for member in storage_tables_of(catalog, child)]
+    return [
+        descendant
+        for child in children_of(catalog, table)
+        for descendant in storage_tables_of(catalog, child)
+    ]
 
 
 def ancestors_of(catalog: Catalog, table: TableDesc) -> Iterator[TableDesc]:

@@ -201,10 +201,12 @@ class Translator:
         own = {column.id for column in node.columns}
         needed = own if node.needed is None else own & node.needed
         read = needed.union(*map(columns_of, node.filters))
-        if node.members is None:
+        if node.child_scans is None:
             rows = self._table(node, read)
         else:
-            rows = self._union([self._member(node, member, read) for member in node.members], "UNION ALL")
+            rows = self._union(
+                [self._child_scan(node, child, read) for child in node.child_scans], "UNION ALL"
+            )
         early = [one for one in node.filters if not reads_outer(one)]
         rows = self._filtered(rows, early)
         if late := [one for one in node.filters if reads_outer(one)]:
@@ -213,8 +215,8 @@ class Translator:
             values={column: value for column, value in rows.values.items() if column in needed}
         )
 
-    def _member(self, node: lo.Scan, member: lo.Scan, read: set[int]) -> Relation:
-        rows = self._table(member, read)
+    def _child_scan(self, node: lo.Scan, child: lo.Scan, read: set[int]) -> Relation:
+        rows = self._table(child, read)
         if rows.values.keys() != read:
             raise ColumnarError("a system column of a hierarchy is not supported")
         early = [one for one in node.filters if not reads_outer(one)] if self._is_distributed else []
@@ -408,11 +410,11 @@ class Translator:
             f"({left.source} {kind} JOIN {right.source} ON {condition})", values, left.conditions, order
         )
 
-    def _union(self, members: Sequence[Relation], operator: str) -> Relation:
+    def _union(self, branches: Sequence[Relation], operator: str) -> Relation:
         """Combine relations that have the same columns."""
-        if not members:
+        if not branches:
             raise ColumnarError("a table has no partitions")
-        selects: list[list[str]] = [[] for _ in members]
+        selects: list[list[str]] = [[] for _ in branches]
 
         def define(parts: list[str]) -> str:
             name = self._column_name(" ".join(parts))
@@ -421,12 +423,12 @@ class Translator:
             return name
 
         values = {
-            column: v.one_of([member.values[column] for member in members], first.type, define)
-            for column, first in members[0].values.items()
+            column: v.one_of([branch.values[column] for branch in branches], first.type, define)
+            for column, first in branches[0].values.items()
         }
         texts = [
-            f"SELECT {', '.join(select) or 1} FROM {member.from_where}"
-            for select, member in zip(selects, members, strict=True)
+            f"SELECT {', '.join(select) or 1} FROM {branch.from_where}"
+            for select, branch in zip(selects, branches, strict=True)
         ]
         return Relation(f"({f' {operator} '.join(texts)})", values)
 

@@ -124,10 +124,10 @@ class Builder:
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:
         before = self._locking
-        members = dict(zip(node.table_ids, map(self.build, node.members), strict=True))
+        children = dict(zip(node.table_ids, map(self.build, node.child_plans), strict=True))
         self._locking = min(self._locking, before + 1)  # they are one relation
         pruning = cast(Pruning | None, node.pruning)
-        return Append(members, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
+        return Append(children, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
         return VirtualScan(node.table)

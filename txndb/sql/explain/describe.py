@@ -217,14 +217,14 @@ class PlanDescriber:
         alias = scans.parent_alias = scans.unique_alias(operator.alias)
         node = Node("Append")
         kept = self._unpruned(operator)
-        for table_id, member in zip(operator.table_ids, operator.members, strict=True):
+        for table_id, child in zip(operator.table_ids, operator.child_plans, strict=True):
             if table_id in kept:
-                node.attach(self._node(member, wanted), "Member")
+                node.attach(self._node(child, wanted), "Member")
         scans.parent_alias = ""
         scans.name_columns(operator.table, alias, operator.layout)
         if operator.pruning is not None:
-            node.details["Subplans Removed"] = len(operator.members) - len(node.children)
-        return node if operator.members else Node("Result", details=dict(_NEVER))
+            node.details["Subplans Removed"] = len(operator.child_plans) - len(node.children)
+        return node if operator.child_plans else Node("Result", details=dict(_NEVER))
 
     def _unpruned(self, operator: ph.AppendRows) -> Sequence[int]:
         """Return the tables that may be read, as far as the values of the parameters tell."""
@@ -233,7 +233,7 @@ class PlanDescriber:
                 one.value for one in map(self._printer.with_values, pruning.values) if isinstance(one, Const)
             ]
             if len(values) == len(pruning.values):
-                return pruning.members(values)
+                return pruning.partitions(values)
         return operator.table_ids
 
     def _cte_name(self, operator: ph.Physical) -> str:

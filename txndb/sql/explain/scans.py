@@ -28,7 +28,7 @@ class ScanDescriber:
         """The innermost FROM item that has each column."""
         self._aliases: set[str] = set()
         self.parent_alias = ""
-        """The alias of the hierarchy whose members are being described."""
+        """The alias of the hierarchy whose child tables are being described."""
         self.alias_of: dict[int, str] = {}
         """The alias of the table that each column was last read from."""
 

@@ -25,34 +25,36 @@ PROBED_TABLES_MAX: Final = 3
 def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     """Plan the scan of a hierarchy. Rows have the layout of `scan.table`, with NULL in unused columns. The wanted order
     is requested from each child."""
-    assert scan.members is not None
-    tables = scan.members
+    assert scan.child_scans is not None
+    tables = scan.child_scans
     pruning = _pruning(context, scan)
     if pruning is not None and all(isinstance(value, Const) for value in pruning.values):
-        kept = set(pruning.members([value.value for value in pruning.values if isinstance(value, Const)]))
+        kept = set(pruning.partitions([value.value for value in pruning.values if isinstance(value, Const)]))
         tables = tuple(one for one in tables if one.table.id in kept)
         pruning = None
-    members = _plan_children(context, scan, tables, wanted)
-    count = len(members)
+    child_plans = _plan_children(context, scan, tables, wanted)
+    count = len(child_plans)
     if pruning is not None:
-        prune = pruning.members
+        prune = pruning.partitions
         count = int(
             context.estimator.values.estimate(pruning.values, lambda *values: len(prune(values)), 1.0, 4.0)
         )
-    read = sorted(members, key=lambda member: -member.rows)[:count]
-    total = sum(context.statistics(member.table).rows for member in tables)
+    read = sorted(child_plans, key=lambda child: -child.rows)[:count]
+    total = sum(context.statistics(child.table).rows for child in tables)
     context.estimator.add_scan(scan, replace(context.statistics(scan.table), rows=total))
     return AppendRows(
         layout=_layout(scan),
         width=scan.table.next_position,
-        nonnull=frozenset.intersection(*(member.nonnull for member in members)) if members else frozenset(),
-        rows=max(1.0, sum(member.rows for member in read)),
+        nonnull=frozenset.intersection(*(child.nonnull for child in child_plans))
+        if child_plans
+        else frozenset(),
+        rows=max(1.0, sum(child.rows for child in read)),
         startup_cost=read[0].startup_cost if read else 0.0,
-        cost=sum(member.cost for member in read),
+        cost=sum(child.cost for child in read),
         table=scan.table,
         alias=scan.alias,
-        members=members,
-        table_ids=tuple(member.table.id for member in tables),
+        child_plans=child_plans,
+        table_ids=tuple(child.table.id for child in tables),
         pruning=pruning,
     )
 
@@ -61,19 +63,19 @@ def _plan_children(
     context: PlanContext, scan: Scan, tables: Sequence[Scan], wanted: Wanted
 ) -> tuple[Physical, ...]:
     """Plan each table. Only the largest keep their probes, since every execution evaluates those."""
-    probed = nlargest(PROBED_TABLES_MAX, tables, key=lambda member: context.statistics(member.table).rows)
+    probed = nlargest(PROBED_TABLES_MAX, tables, key=lambda child: context.statistics(child.table).rows)
     probes = context.estimator.values.probes
     plans = []
-    for member in tables:
+    for child in tables:
         before = len(probes)
-        plans.append(_plan_child(context, scan, member, wanted))
-        if member not in probed:
+        plans.append(_plan_child(context, scan, child, wanted))
+        if child not in probed:
             del probes[before:]
     return tuple(plans)
 
 
 def _pruning(context: PlanContext, scan: Scan) -> Pruning | None:
-    if not scan.members or context.penalty("partition_pruning"):
+    if not scan.child_scans or context.penalty("partition_pruning"):
         return None
     pruning = Pruning(scan.table.id, scan.levels, scan.filters)
     return pruning if pruning.prunes else None
@@ -83,24 +85,24 @@ def _layout(scan: Scan) -> dict[int, int]:
     return {col.id: column.position for column, col in zip(scan.table.columns, scan.columns, strict=True)}
 
 
-def _plan_child(context: PlanContext, scan: Scan, member: Scan, wanted: Wanted) -> Physical:
+def _plan_child(context: PlanContext, scan: Scan, child: Scan, wanted: Wanted) -> Physical:
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
     later = tuple(f for f in scan.filters if not columns_of(f) or columns_of(f).keys() & {oid.id, stored.id})
     needed = set(layout if scan.needed is None else scan.needed).union(*map(columns_of, later))
-    member = replace(
-        member,
+    child = replace(
+        child,
         filters=tuple(f for f in scan.filters if f not in later),
         needed=None if stored.id in needed else frozenset(needed - {oid.id}),
         lock=scan.lock,
         wait_policy=scan.wait_policy,
-        expressions=tuple((col, fold(expr)) for col, expr in member.expressions),
+        expressions=tuple((col, fold(expr)) for col, expr in child.expressions),
     )
-    below = AccessPaths(context, member).best(replace(wanted, nearest=None) if later else wanted)
+    below = AccessPaths(context, child).best(replace(wanted, nearest=None) if later else wanted)
     cells = _cells(scan, needed)
-    cells[-2] = Const(oid.type, member.table.id)
+    cells[-2] = Const(oid.type, child.table.id)
     if stored.id in needed:
-        cells[-1] = stored_row(member.table, member.columns)
+        cells[-1] = stored_row(child.table, child.columns)
     fields = above(below, costs.ROW, layout=layout, width=len(cells), nonnull=below.nonnull & needed)
     made = ProjectRows(exprs=tuple(cells), **fields)
     return FilterRows(conditions=later, **above(made)) if later else made

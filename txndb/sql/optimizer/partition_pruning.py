@@ -32,7 +32,7 @@ class Pruning:
     def prunes(self) -> bool:
         return any(self._tests.values())
 
-    def members(self, values: Sequence[Any], table_id: int = 0) -> list[int]:
+    def partitions(self, values: Sequence[Any], table_id: int = 0) -> list[int]:
         """Return the ids of the leaf partitions to read, in order."""
         table_id = table_id or self._root
         if table_id not in self._levels:
@@ -40,7 +40,7 @@ class Pruning:
         children = self._levels[table_id].table.child_ids
         test = self._tests[table_id]
         kept = children if test is None else filter(test(values).__contains__, children)
-        return [member for child in kept for member in self.members(values, child)]
+        return [leaf for child in kept for leaf in self.partitions(values, child)]
 
     def _slot(self, value: Expr) -> int:
         self.values.append(value)

@@ -59,7 +59,7 @@ class PhysicalPlanner:
         return found
 
     def _scan(self, node: lo.Scan, wanted: Wanted) -> ph.Physical:
-        if node.members is not None:
+        if node.child_scans is not None:
             return plan_append(self._context, node, wanted)
         if node not in self._searches:
             self._searches[node] = AccessPaths(self._context, node)

@@ -32,7 +32,7 @@ def constant_columns(conditions: Iterable[Expr]) -> dict[int, Expr]:
 
 def unique_keys(scan: lo.Scan) -> list[set[int]]:
     """Return the sets of columns, by id, whose values other than NULL identify a row of a plain table."""
-    if scan.members is not None:
+    if scan.child_scans is not None:
         return []
     columns = by_position(scan)
     indexes = (index for index in scan.table.indexes if index.unique and index.valid and index.where < 0)

@@ -82,20 +82,22 @@ def plan_sort(context: PlanContext, choose: Chooser, node: lo.Sort, wanted: Want
         if (
             not below.ordering
             and wanted.fraction < 1.0
-            and (members := _ordered_members(below, len(node.items)))
+            and (children := _ordered_children(below, len(node.items)))
         ):
-            cost = sum(Wanted((), wanted.fraction * len(members)).cost_of(member) for member in members)
+            cost = sum(Wanted((), wanted.fraction * len(children)).cost_of(child) for child in children)
             other = replace(other, startup_cost=cost, cost=cost)
         context.has_choices |= bool(below.ordering) and below.rows > 1
         best = other if wanted.cost_of(other) <= wanted.cost_of(best) else best
     return replace(best, ordering=common_prefix(order, wanted.order))
 
 
-def _ordered_members(below: ph.Physical, keys: int) -> Sequence[ph.Physical]:
-    """Return the members of an Append if each of them has all of the order that was asked for."""
+def _ordered_children(below: ph.Physical, keys: int) -> Sequence[ph.Physical]:
+    """Return the children of an Append if each of them has all of the order that was asked for."""
     if isinstance(below, ph.ProjectRows):
-        return _ordered_members(below.input, keys)
-    is_ordered = isinstance(below, ph.AppendRows) and all(len(m.ordering) == keys for m in below.members)
+        return _ordered_children(below.input, keys)
+    is_ordered = isinstance(below, ph.AppendRows) and all(
+        len(child.ordering) == keys for child in below.child_plans
+    )
     return below.inputs() if is_ordered else ()
 
 
@@ -132,10 +134,10 @@ def may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
 def push_limit(node: ph.Physical, bounds: tuple[Expr, ...]) -> ph.Physical:
     """Push a limit, the sum of `bounds`, down into scans and sorts."""
     match node:
-        case ph.SortRows() if _ordered_members(node.input, len(node.items)):
+        case ph.SortRows() if _ordered_children(node.input, len(node.items)):
             return replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case ph.AppendRows():
-            return replace(node, members=tuple(push_limit(member, bounds) for member in node.members))
+            return replace(node, child_plans=tuple(push_limit(child, bounds) for child in node.child_plans))
         case ph.SetOperation(op="UNION", all=True):
             return replace(node, left=push_limit(node.left, bounds), right=push_limit(node.right, bounds))
         case ph.ClaimedRows() if not may_skip(node.targets):

@@ -85,7 +85,7 @@ class Scan(Logical, frozen=True, eq=False):
     """BLOCK, NOWAIT or SKIP LOCKED if a locking clause names the table. With SKIP LOCKED the scan locks nothing."""
     expressions: tuple[tuple[Col, Expr], ...] = ()
     """The hidden columns of indexes, each with its index expression or partial-index predicate."""
-    members: tuple[Scan, ...] | None = None
+    child_scans: tuple[Scan, ...] | None = None
     """The child scans, if `table` describes a whole hierarchy. Columns of the same name share one id."""
     levels: dict[int, PartitionLevel] = {}
 

@@ -196,12 +196,12 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
 
     table: TableDesc
     alias: str
-    members: tuple[Physical, ...]
+    child_plans: tuple[Physical, ...]
     table_ids: tuple[int, ...]
     pruning: object = None
 
     def inputs(self) -> tuple[Physical, ...]:
-        return self.members
+        return self.child_plans
 
 
 class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):

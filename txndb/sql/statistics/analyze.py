@@ -100,12 +100,12 @@ class _Analyzer:
             if target and (not names or column.name in names):
                 self._columns.append((key, column, default_target if target < 0 else target))
 
-    async def run(self, members: list[TableDesc], distinct_option: str) -> _Result:
-        """Sample the rows of `members`, which are the table or its descendants."""
+    async def run(self, storage_tables: list[TableDesc], distinct_option: str) -> _Result:
+        """Sample the rows of `storage_tables`, which are the table or its descendants."""
         wanted = ROWS_PER_TARGET * max((target for _, _, target in self._columns), default=1)
         sample = Sample(min(wanted, SAMPLE_ROWS_MAX, SAMPLE_VALUES_MAX // max(1, self._table.next_position)))
-        for member in members:
-            await sample.scan(self._view, TableCodec(member))
+        for storage_table in storage_tables:
+            await sample.scan(self._view, TableCodec(storage_table))
         parts = await sample.decoded(self._view)
         records = await interruptible(partial(self._records, parts, sample.rows_seen, distinct_option))
         return _Result(sample.rows_seen, sample.row_bytes, sum(len(rows) for _, rows in parts), records)
@@ -125,13 +125,13 @@ class _Analyzer:
                 records.append(replace(record, distinct=given) if given else record)
         return records
 
-    def _values(self, column: ColumnDesc, member: TableDesc, rows: list[Row]) -> list[Any]:
+    def _values(self, column: ColumnDesc, storage_table: TableDesc, rows: list[Row]) -> list[Any]:
         """Return a column's values in rows of the table or of a descendant, which may lack a hidden column."""
-        own = column if member is self._table else member.column(column.name)
+        own = column if storage_table is self._table else storage_table.column(column.name)
         if own is None or own.type_oid != column.type_oid:
             return []
         position = own.position
-        if own.virtual and any(index.where == position for index in member.indexes):
+        if own.virtual and any(index.where == position for index in storage_table.indexes):
             return [
                 row[position] is True for row in rows
             ]  # a partial index stores nothing for the other rows

@@ -209,10 +209,10 @@ class Refresher:
         """Return the rows that have changed since the last analysis. A partitioned table has no counters of its own."""
         if not table.strategy:
             return summary.changed
-        members = [self._cache.summary(one.id) for one in storage_tables_of(catalog, table)]
+        child_summaries = [self._cache.summary(one.id) for one in storage_tables_of(catalog, table)]
         analyzed_us = max(summary.analyze_us, summary.autoanalyze_us)
-        newer = sum(one.rows for one in members if one.autoanalyze_us > analyzed_us)
-        return max(summary.changed, newer, abs(sum(one.rows for one in members) - summary.rows))
+        newer = sum(one.rows for one in child_summaries if one.autoanalyze_us > analyzed_us)
+        return max(summary.changed, newer, abs(sum(one.rows for one in child_summaries) - summary.rows))
 
     async def _analyze_or_postpone(self, table: TableDesc, summary: TableSummary, is_urgent: bool) -> None:
         service = self._service

@@ -73,8 +73,8 @@ class StatisticsService:
     async def count(self, reading: Reading, table: TableDesc, *, with_indexes: bool = False) -> Counted:
         """Estimate the size of a table. If it is new or rewritten, all of its rows count as changed."""
         before = self.cache.summary(table.id)
-        members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
-        sizes = [await measure(reading.view, self.range_sizes, one, one.primary) for one in members]
+        storage_tables = storage_tables_of(reading.catalog, table) if table.strategy else [table]
+        sizes = [await measure(reading.view, self.range_sizes, one, one.primary) for one in storage_tables]
         rows = sum(size.entries for size in sizes)
         row_bytes = sum(size.entries * size.value_bytes for size in sizes) / max(1, rows)
         indexes = await self._index_sizes(reading.view, table, rows) if with_indexes else {}
@@ -121,10 +121,12 @@ class StatisticsService:
             found = await analyze(reading.view, reading.catalog, table, default_target, names, earlier)
         finally:
             self.analyzing.remove(table.id)
-        members = storage_tables_of(reading.catalog, table) if table.strategy else [table]
-        ranges = len(members)
+        storage_tables = storage_tables_of(reading.catalog, table) if table.strategy else [table]
+        ranges = len(storage_tables)
         if found.rows >= FIRST_ENTRIES:  # measuring a range takes longer than analyzing a smaller table
-            ranges = sum([len(await self.range_sizes(*index_span(one, one.primary))) for one in members])
+            ranges = sum(
+                [len(await self.range_sizes(*index_span(one, one.primary))) for one in storage_tables]
+            )
         indexes = await self._index_sizes(reading.view, table, found.rows)
         growth, changed = self._changes_since(before, table)
         size = TableSize(table.primary.id, max(0, found.rows + growth), found.row_bytes, ranges or 1, indexes)

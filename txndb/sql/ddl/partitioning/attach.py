@@ -109,8 +109,8 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
     partition_bounds = PartitionBounds(parent, [*children_of(c.catalog, parent), child])
     c.apply([child, replace(parent, child_ids=partition_bounds.in_order())])
     for tested in dict.fromkeys(filter(None, (child.id, partition_bounds.default))):
-        for member in storage_tables_of(c.catalog, table_of(c.catalog, tested)):
-            await _test_bounds(c, member)
+        for partition in storage_tables_of(c.catalog, table_of(c.catalog, tested)):
+            await _test_bounds(c, partition)
 
 
 async def _test_bounds(c: DdlContext, table: TableDesc) -> None:

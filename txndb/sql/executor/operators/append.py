@@ -20,7 +20,7 @@ class Append(Operator):
     async def _chosen(self, x: ExecContext) -> Iterable[Operator]:
         if self.pruning is None:
             return self.children.values()
-        return [self.children[one] for one in self.pruning.members(await x.call(self.values, ()))]
+        return [self.children[one] for one in self.pruning.partitions(await x.call(self.values, ()))]
 
     async def collect(self, x: ExecContext) -> Rows:
         return [row for child in await self._chosen(x) for row in await child.collect(x)]

@@ -192,7 +192,7 @@ class JoinMethods:
             node = node.input
         while isinstance(node, lo.Barrier):
             node = node.input
-        if not isinstance(node, lo.Scan) or node.members is not None:
+        if not isinstance(node, lo.Scan) or node.child_scans is not None:
             return None
         if relation.bit not in self._paths:
             self._paths[relation.bit] = AccessPaths(self._context, node)

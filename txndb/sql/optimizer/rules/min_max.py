@@ -50,8 +50,8 @@ def _indexed_argument(call: Aggregate, rows: lo.Logical) -> Col | None:
     if not isinstance(scan, lo.Scan) or has_locks(scan) or column is None or column.type.oid == BPCHAR.oid:
         return None
     fixed = constant_columns(scan.filters).keys() - {column.id}
-    members = (scan,) if scan.members is None else scan.members
-    return column if all(_has_index(member, column, fixed) for member in members) else None
+    scans = (scan,) if scan.child_scans is None else scan.child_scans
+    return column if all(_has_index(child, column, fixed) for child in scans) else None
 
 
 def _has_index(scan: lo.Scan, column: Col, fixed: set[int]) -> bool:

@@ -84,7 +84,7 @@ def _means_no_match(condition: Expr, join: lo.Join) -> bool:
             if column.type.kind == "record":  # a row of NULLs also passes the test
                 return False
             right = join.right
-            if isinstance(right, lo.Scan) and right.members is None:
+            if isinstance(right, lo.Scan) and right.child_scans is None:
                 columns = by_position(right)
                 if any(one.not_null and columns[one.position] == column for one in right.table.columns):
                     return True
