@@ -6,6 +6,7 @@ from click.testing import CliRunner
 import txndb
 from tests.support.backup.databases import code, rows
 from tests.support.backup.databases import one as one
+from tests.support.backup.databases import other as other
 from txndb.shell.cli import main
 
 
