@@ -30,14 +30,17 @@ SKIPPED_VALUES_MAX: Final = 1000.0
 UNION_BRANCHES_MAX: Final = 64
 VECTOR_INDEX_SHARE_MIN: Final = 0.03
 
-Member = tuple[float, IndexRange | IndexCombination]
-"""A source of primary keys, after its cost."""
+KeySource = tuple[float, IndexRange | IndexCombination]
+"""A source of primary keys, as (cost, source)."""
 
 
 def stored_positions(table: TableDesc, index: IndexDesc) -> tuple[int, ...]:
     """The columns held by an entry of a secondary index, in order: its own, then the primary key's others."""
-    own = (*index.columns, *index.include)
-    return (*own, *(p for p in table.primary.columns if p not in own))
+    index_positions = (*index.columns, *index.include)
+    return (
+        *index_positions,
+        *(position for position in table.primary.columns if position not in index_positions),
+    )
 
 
 class AccessPaths:
@@ -55,7 +58,9 @@ class AccessPaths:
         self._restrictions = self._finder.all(self._filters)
         self._columns = by_position(scan)
         self._fixed = frozenset(constant_columns(self._filters)).union(
-            one.column.id for one in self._restrictions if one.kind in ("equal", "null")
+            restriction.column.id
+            for restriction in self._restrictions
+            if restriction.kind in ("equal", "null")
         )
         self._indexes = [
             index
@@ -70,97 +75,110 @@ class AccessPaths:
 
     def best(self, wanted: Wanted = ALL_ROWS) -> IndexScan:
         """Return the cheapest path that provides some of the wanted order or, if there is none, the cheapest of all."""
-        if (
-            not self._indexes
-        ):  # The primary index is outdated, so it can only be read whole, and has no known order.
-            return self._path(self._matches[0], self._filters, self._rows, ALL_ROWS)
+        if not self._indexes:
+            # The primary index is outdated, so it can only be read whole, and has no known order.
+            return self._index_path(self._matches[0], self._filters, self._rows, ALL_ROWS)
         paths = [
-            self._path(match, self._filters, self._rows, wanted) for match in self._single or self._matches
+            self._index_path(match, self._filters, self._rows, wanted)
+            for match in self._single_row_matches or self._matches
         ]
-        if not self._single:
+        if not self._single_row_matches:
             paths += self._unordered_paths
             self._context.has_choices |= len(paths) > 1
         ordered = [path for path in paths if path.ordering]
         best = min(ordered or paths, key=lambda path: cost_with_sort(self._context, path, wanted))
-        if wanted.nearest and not self._single:
-            best = self._nearest(best, wanted.nearest)
+        if wanted.nearest and not self._single_row_matches:
+            best = self._nearest_neighbor_path(best, wanted.nearest)
         if self._scan.expressions and wants_constants(self._scan):
             best = replace(best, wants_constants=True)
         return replace(best, stops_early=True) if wanted.fraction < 0.5 else best
 
-    def _nearest(self, best: IndexScan, search: NearestSearch) -> IndexScan:
+    def _nearest_neighbor_path(self, best: IndexScan, search: NearestSearch) -> IndexScan:
         """Use a vector index unless the filters are so selective that the exact search of their rows is better."""
         index = vector_index(self._scan, self._filters, search)
         if index is None or self._context.penalty("indexscan"):
             return replace(best, nearest=search)
         implied = predicate_of(self._scan, index)
-        others = [one for one in self._filters if one not in implied]
-        self._context.has_choices |= bool(others)
-        share = self._estimator.of(others, self._finder)
-        if share < VECTOR_INDEX_SHARE_MIN and not self._context.penalty("seqscan"):
+        residual = [condition for condition in self._filters if condition not in implied]
+        self._context.has_choices |= bool(residual)
+        selectivity = self._estimator.of(residual, self._finder)
+        if selectivity < VECTOR_INDEX_SHARE_MIN and not self._context.penalty("seqscan"):
             return replace(best, nearest=search)
         cost = 2 * costs.REQUEST + self.table_rows * costs.ENTRY / 10
         rows = min(self._rows, LIMIT_DEFAULT)
         search = replace(search, index=index)
         primary = self._scan.table.primary
-        return self._node(
+        return self._make_scan(
             primary, self._filters, rows, cost, rows * costs.FETCH, bounds=Bounds(), nearest=search
         )
 
     def lookup(self, conditions: Sequence[Expr]) -> tuple[IndexScan, tuple[Expr, ...]] | None:
         """Return the cheapest path for one outer row of a join, and the join conditions that it leaves to check."""
-        given = self._finder.all(conditions)
+        join_restrictions = self._finder.all(conditions)
         if any(ids_of(self._scan).isdisjoint(columns_of(condition)) for condition in conditions):
             # Bounds are computed first, although such a condition on the outer row may guard them.
-            given = [one for one in given if not any(map(may_fail, one.values))]
-        found = []
-        for match in self._all_matches([*given, *self._restrictions]) if given else ():
-            joined = [one for one in match.used if one in given]
-            if joined and not match.skips:
-                rows = self._rows * self._estimator.of_restrictions(joined)
-                path = self._path(
+            join_restrictions = [
+                restriction for restriction in join_restrictions if not any(map(may_fail, restriction.values))
+            ]
+        candidates = []
+        for match in (
+            self._all_matches([*join_restrictions, *self._restrictions]) if join_restrictions else ()
+        ):
+            used_by_join = [restriction for restriction in match.used if restriction in join_restrictions]
+            if used_by_join and not match.skips:
+                rows = self._rows * self._estimator.of_restrictions(used_by_join)
+                path = self._index_path(
                     match, self._filters, min(rows, match.spans) if match.is_point else rows, ALL_ROWS
                 )
-                found.append((path, match.remaining(conditions)))
-        return min(found, key=lambda pair: pair[0].cost, default=None)
+                candidates.append((path, match.remaining(conditions)))
+        return min(candidates, key=lambda pair: pair[0].cost, default=None)
 
     @cached_property
-    def _single(self) -> list[IndexMatch]:
-        """The match that finds at most one row, if there is one. Estimates then have nothing to decide."""
+    def _single_row_matches(self) -> list[IndexMatch]:
+        """A list with the first match that finds at most one row, if any. It is chosen without estimates."""
         if self._context.settings.disabled_methods:
             return []
         points = (
-            m for m in self._matches if m.is_point and all(part.kind == "equal" for part in m.bounds.prefix)
+            match
+            for match in self._matches
+            if match.is_point and all(part.kind == "equal" for part in match.bounds.prefix)
         )
         return list(points)[:1]
 
     @cached_property
     def _rows(self) -> float:
-        if self._single:
+        if self._single_row_matches:
             return 1.0
         return max(1.0, self.table_rows * self._estimator.of(self._filters, self._finder))
 
     # --- ranges of one index
 
-    def _key(self, positions: Sequence[int]) -> list[Col]:
+    def _key_columns(self, positions: Sequence[int]) -> list[Col]:
         """Return the columns at these positions. Indexes on one expression share the first of its hidden columns."""
         hidden = dict(self._scan.expressions)
         columns = (self._columns[position] for position in positions)
-        return [(self._finder.column(hidden[c]) or c) if c in hidden else c for c in columns]
+        return [
+            (self._finder.column(hidden[column]) or column) if column in hidden else column
+            for column in columns
+        ]
 
     def _all_matches(self, restrictions: Sequence[Restriction]) -> Iterator[IndexMatch]:
         for index in self._indexes:
-            key = self._key(index.columns)
+            key = self._key_columns(index.columns)
             yield (plain := match_index(self._estimator, index, key, restrictions))
             if not (plain.used or index.buckets) and len(key) > 1 and self._has_few_values(key[0]):
                 if (skipping := match_index(self._estimator, index, key, restrictions, skip=True)).used:
                     yield skipping
 
     def _has_few_values(self, column: Col) -> bool:
-        found = self._estimator.distribution(column.id)
-        return found is not None and found.statistics is not None and found.distinct <= SKIPPED_VALUES_MAX
+        distribution = self._estimator.distribution(column.id)
+        return (
+            distribution is not None
+            and distribution.statistics is not None
+            and distribution.distinct <= SKIPPED_VALUES_MAX
+        )
 
-    def _entries(self, match: IndexMatch) -> tuple[float, float]:
+    def _estimate_entries(self, match: IndexMatch) -> tuple[float, float]:
         """Return the number of entries within the bounds, and the cost of reading them after the first request."""
         share = self._estimator.of_restrictions(match.used)
         share *= self._estimator.of(predicate_of(self._scan, match.index), self._finder)
@@ -169,45 +187,47 @@ class AccessPaths:
         if match.is_point:
             return min(entries, match.spans), cost + match.spans * costs.KEY
         is_primary = match.index is self._scan.table.primary
-        each = costs.ENTRY + (self._statistics.row_bytes * costs.BYTE if is_primary else 0.0)
+        entry_cost = costs.ENTRY + (self._statistics.row_bytes * costs.BYTE if is_primary else 0.0)
         cost += match.spans * (2 * costs.REQUEST if match.skips else costs.SPAN)
         if match.used and match.index.spans_buckets(len(match.bounds.prefix)):
             cost += (match.index.buckets - 1) * (costs.REQUEST + match.spans * costs.SPAN)
-        cost += (entries if match.used else max(entries, costs.SCANNED_ROWS_MIN)) * each
+        cost += (entries if match.used else max(entries, costs.SCANNED_ROWS_MIN)) * entry_cost
         cost += share * (self._statistics.ranges - 1) * costs.REQUEST
         if self._context.locking or self._scan.lock:
-            # A statement that names a value conflicts only with others that name it, however small the table is.
+            # A lookup of one value conflicts only with statements that use that value, however small the table is.
             cost += costs.LOCKED_TABLE * (min(share, entries / costs.SCANNED_ROWS_MIN) if match.used else 1.0)
         return entries, cost
 
-    def _path(self, match: IndexMatch, conditions: Sequence[Expr], rows: float, wanted: Wanted) -> IndexScan:
+    def _index_path(
+        self, match: IndexMatch, conditions: Sequence[Expr], rows: float, wanted: Wanted
+    ) -> IndexScan:
         index = match.index
         penalty = self._context.penalty
         implied = predicate_of(self._scan, index)
-        filters = tuple(one for one in match.remaining(conditions) if one not in implied)
+        filters = tuple(condition for condition in match.remaining(conditions) if condition not in implied)
         is_primary = index is self._scan.table.primary
         covering = is_primary or self._covers(index, filters)
         ordering, reverse = self._order(match, wanted.order)
-        entries, cost = self._entries(match)
+        entries, cost = self._estimate_entries(match)
         cost += entries * (costs.of_exprs(filters) + (0.0 if covering else costs.FETCH))
         cost += entries * (costs.LOCKED_ENTRY if covering and self._scan.lock else 0.0)
         cost += entries * (costs.MERGED_ENTRY if ordering and index.buckets and not match.is_point else 0.0)
-        startup = costs.REQUEST * (1 if covering else 2)
+        startup_cost = costs.REQUEST * (1 if covering else 2)
         if is_primary and not match.used and not (ordering and penalty("seqscan")):
-            startup += penalty("seqscan")
+            startup_cost += penalty("seqscan")
         else:
-            startup += penalty("indexscan") + (
+            startup_cost += penalty("indexscan") + (
                 penalty("indexonlyscan") if covering and not is_primary else 0.0
             )
         if not (is_primary or ordering) and entries > self.table_rows / 2:
-            startup += costs.UNFAMILIAR_ORDER
+            startup_cost += costs.UNFAMILIAR_ORDER
         if not is_primary and not match.used:
             cost += entries * costs.UNCACHED_ENTRY
-        return self._node(
+        return self._make_scan(
             index,
             filters,
             rows,
-            startup,
+            startup_cost,
             cost,
             bounds=match.bounds,
             point=match.is_point,
@@ -225,23 +245,25 @@ class AccessPaths:
         return scan.needed.union(*map(columns_of, filters)) <= stored
 
     def _order(self, match: IndexMatch, wanted: Order) -> tuple[Order, bool]:
-        if not wanted or match in self._single:
+        if not wanted or match in self._single_row_matches:
             return wanted, False
         index = match.index
         table = self._scan.table
-        key = list(zip((column.id for column in self._key(index.columns)), index.descending, strict=True))
+        key = list(
+            zip((column.id for column in self._key_columns(index.columns)), index.descending, strict=True)
+        )
         if not index.unique:
             key += [(self._columns[position].id, False) for position in table.primary.columns]
         unique = not index.unique or all(table.column_at(position).not_null for position in index.columns)
         return provided_order(tuple(key), self._fixed, wanted, unique=unique)
 
-    def _node(
+    def _make_scan(
         self,
         index: IndexDesc,
         filters: Sequence[Expr],
         rows: float,
-        startup: float,
-        run: float,
+        startup_cost: float,
+        run_cost: float,
         **fields: Any,
     ) -> IndexScan:
         scan = self._scan
@@ -250,12 +272,16 @@ class AccessPaths:
         if index is not table.primary and fields["covering"]:
             positions = stored_positions(table, index)
         return IndexScan(
-            layout={self._columns[p].id: slot for slot, p in enumerate(positions) if p in self._columns},
+            layout={
+                self._columns[position].id: slot
+                for slot, position in enumerate(positions)
+                if position in self._columns
+            },
             width=len(positions),
             nonnull=self._not_null,
             rows=rows,
-            startup_cost=startup,
-            cost=startup + run + rows * (costs.ROW + (costs.LOCKED_ROW if scan.lock else 0.0)),
+            startup_cost=startup_cost,
+            cost=startup_cost + run_cost + rows * (costs.ROW + (costs.LOCKED_ROW if scan.lock else 0.0)),
             fixed=self._fixed,
             table=table,
             index=index,
@@ -270,7 +296,9 @@ class AccessPaths:
 
     @cached_property
     def _not_null(self) -> frozenset[int]:
-        return frozenset(self._columns[one.position].id for one in self._scan.table.columns if one.not_null)
+        return frozenset(
+            self._columns[column.position].id for column in self._scan.table.columns if column.not_null
+        )
 
     # --- paths that collect primary keys first
 
@@ -278,63 +306,83 @@ class AccessPaths:
     def _unordered_paths(self) -> list[IndexScan]:
         paths = []
         for search, condition in inverted_searches(self._scan, self._filters):
-            found = self.table_rows * self._estimator.of([condition], self._finder)
-            paths.append(self._fetching(costs.REQUEST + 2 * found * costs.ENTRY, found, search=search))
+            key_count = self.table_rows * self._estimator.of([condition], self._finder)
+            paths.append(
+                self._fetch_path(costs.REQUEST + 2 * key_count * costs.ENTRY, key_count, search=search)
+            )
         members = list(filter(None, map(self._union, self._filters)))
-        if (both := self._intersection(members)) is not None:
-            members.append(both)
-        return paths + [self._fetching(cost, member.rows, combination=member) for cost, member in members]
+        if (intersection := self._intersection(members)) is not None:
+            members.append(intersection)
+        return paths + [self._fetch_path(cost, member.rows, combination=member) for cost, member in members]
 
-    def _fetching(self, keys_cost: float, keys: float, **source: Any) -> IndexScan:
-        startup = keys_cost + costs.REQUEST + self._context.penalty("bitmapscan")
-        run = keys * (costs.FETCH + costs.of_exprs(self._filters))
-        return self._node(
-            self._scan.table.primary, self._filters, self._rows, startup, run, bounds=Bounds(), **source
+    def _fetch_path(self, keys_cost: float, keys: float, **source: Any) -> IndexScan:
+        startup_cost = keys_cost + costs.REQUEST + self._context.penalty("bitmapscan")
+        run_cost = keys * (costs.FETCH + costs.of_exprs(self._filters))
+        return self._make_scan(
+            self._scan.table.primary,
+            self._filters,
+            self._rows,
+            startup_cost,
+            run_cost,
+            bounds=Bounds(),
+            **source,
         )
 
-    def _member(self, match: IndexMatch) -> Member:
-        entries, cost = self._entries(match)
+    def _key_source(self, match: IndexMatch) -> KeySource:
+        entries, cost = self._estimate_entries(match)
         return costs.REQUEST + cost + entries * costs.HASH_BUILD, IndexRange(
             match.index, match.bounds, entries
         )
 
-    def _union(self, condition: Expr) -> Member | None:
+    def _union(self, condition: Expr) -> KeySource | None:
         """Return the union of a range for each branch of an OR."""
         if not isinstance(condition, Or) or len(condition.args) > UNION_BRANCHES_MAX:
             return None
-        others = [one for one in self._restrictions if one.source is not condition]
+        others = [restriction for restriction in self._restrictions if restriction.source is not condition]
         members = []
         for branch in condition.args:
-            own = [one for one in self._finder.of_branch(branch) if not any(map(may_fail, one.values))]
-            matches = [m for m in self._all_matches([*own, *others]) if any(one in own for one in m.used)]
+            branch_restrictions = [
+                restriction
+                for restriction in self._finder.of_branch(branch)
+                if not any(map(may_fail, restriction.values))
+            ]
+            matches = [
+                match
+                for match in self._all_matches([*branch_restrictions, *others])
+                if any(restriction in branch_restrictions for restriction in match.used)
+            ]
             if not matches:
                 return None
-            members.append(min(map(self._member, matches), key=_with_fetches))
+            members.append(min(map(self._key_source, matches), key=_cost_with_fetches))
         rows = min(self.table_rows, sum(member.rows for _, member in members))
         return sum(cost for cost, _ in members), IndexCombination(
-            "OR", tuple(one for _, one in members), rows
+            "OR", tuple(member for _, member in members), rows
         )
 
-    def _intersection(self, unions: list[Member]) -> Member | None:
+    def _intersection(self, unions: list[KeySource]) -> KeySource | None:
         """Begin with the cheapest range, and add each range on other conditions that saves more than it costs."""
-        options = [(self._member(m), {id(one.source) for one in m.used}) for m in self._matches if m.used]
+        options = [
+            (self._key_source(match), {id(restriction.source) for restriction in match.used})
+            for match in self._matches
+            if match.used
+        ]
         options += [(union, {id(union)}) for union in unions]
         if len(options) < 2:
             return None
-        ((total, first), sources), *rest = sorted(options, key=lambda option: _with_fetches(option[0]))
+        ((total, first), sources), *rest = sorted(options, key=lambda option: _cost_with_fetches(option[0]))
         members = [first]
         rows = first.rows
-        for (cost, member), own in rest:
-            fewer = rows * member.rows / self.table_rows
-            if sources.isdisjoint(own) and cost < (rows - fewer) * costs.FETCH + self._context.penalty(
-                "indexscan"
-            ):
+        for (cost, member), member_sources in rest:
+            narrowed_rows = rows * member.rows / self.table_rows
+            if sources.isdisjoint(member_sources) and cost < (
+                rows - narrowed_rows
+            ) * costs.FETCH + self._context.penalty("indexscan"):
                 members.append(member)
                 total = total + cost
-                rows = fewer
-                sources = sources | own
+                rows = narrowed_rows
+                sources = sources | member_sources
         return (total, IndexCombination("AND", tuple(members), rows)) if len(members) > 1 else None
 
 
-def _with_fetches(member: Member) -> float:
+def _cost_with_fetches(member: KeySource) -> float:
     return member[0] + member[1].rows * costs.FETCH

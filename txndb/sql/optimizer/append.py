@@ -29,8 +29,10 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
     tables = scan.child_scans
     pruning = _pruning(context, scan)
     if pruning is not None and all(isinstance(value, Const) for value in pruning.values):
-        kept = set(pruning.partitions([value.value for value in pruning.values if isinstance(value, Const)]))
-        tables = tuple(one for one in tables if one.table.id in kept)
+        remaining_ids = set(
+            pruning.partitions([value.value for value in pruning.values if isinstance(value, Const)])
+        )
+        tables = tuple(child for child in tables if child.table.id in remaining_ids)
         pruning = None
     child_plans = _plan_children(context, scan, tables, wanted)
     count = len(child_plans)
@@ -39,18 +41,18 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
         count = int(
             context.estimator.values.estimate(pruning.values, lambda *values: len(prune(values)), 1.0, 4.0)
         )
-    read = sorted(child_plans, key=lambda child: -child.rows)[:count]
-    total = sum(context.statistics(child.table).rows for child in tables)
-    context.estimator.add_scan(scan, replace(context.statistics(scan.table), rows=total))
+    scanned = sorted(child_plans, key=lambda child: -child.rows)[:count]
+    total_rows = sum(context.statistics(child.table).rows for child in tables)
+    context.estimator.add_scan(scan, replace(context.statistics(scan.table), rows=total_rows))
     return AppendRows(
         layout=_layout(scan),
         width=scan.table.next_position,
         nonnull=frozenset.intersection(*(child.nonnull for child in child_plans))
         if child_plans
         else frozenset(),
-        rows=max(1.0, sum(child.rows for child in read)),
-        startup_cost=read[0].startup_cost if read else 0.0,
-        cost=sum(child.cost for child in read),
+        rows=max(1.0, sum(child.rows for child in scanned)),
+        startup_cost=scanned[0].startup_cost if scanned else 0.0,
+        cost=sum(child.cost for child in scanned),
         table=scan.table,
         alias=scan.alias,
         child_plans=child_plans,
@@ -67,10 +69,10 @@ def _plan_children(
     probes = context.estimator.values.probes
     plans = []
     for child in tables:
-        before = len(probes)
+        probe_count = len(probes)
         plans.append(_plan_child(context, scan, child, wanted))
         if child not in probed:
-            del probes[before:]
+            del probes[probe_count:]
     return tuple(plans)
 
 
@@ -88,28 +90,34 @@ def _layout(scan: Scan) -> dict[int, int]:
 def _plan_child(context: PlanContext, scan: Scan, child: Scan, wanted: Wanted) -> Physical:
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
-    later = tuple(f for f in scan.filters if not columns_of(f) or columns_of(f).keys() & {oid.id, stored.id})
-    needed = set(layout if scan.needed is None else scan.needed).union(*map(columns_of, later))
+    late_filters = tuple(
+        condition
+        for condition in scan.filters
+        if not columns_of(condition) or columns_of(condition).keys() & {oid.id, stored.id}
+    )
+    needed = set(layout if scan.needed is None else scan.needed).union(*map(columns_of, late_filters))
     child = replace(
         child,
-        filters=tuple(f for f in scan.filters if f not in later),
+        filters=tuple(condition for condition in scan.filters if condition not in late_filters),
         needed=None if stored.id in needed else frozenset(needed - {oid.id}),
         lock=scan.lock,
         wait_policy=scan.wait_policy,
         expressions=tuple((col, fold(expr)) for col, expr in child.expressions),
     )
-    below = AccessPaths(context, child).best(replace(wanted, nearest=None) if later else wanted)
-    cells = _cells(scan, needed)
+    below = AccessPaths(context, child).best(replace(wanted, nearest=None) if late_filters else wanted)
+    cells = _output_exprs(scan, needed)
     cells[-2] = Const(oid.type, child.table.id)
     if stored.id in needed:
         cells[-1] = stored_row(child.table, child.columns)
     fields = above(below, costs.ROW, layout=layout, width=len(cells), nonnull=below.nonnull & needed)
-    made = ProjectRows(exprs=tuple(cells), **fields)
-    return FilterRows(conditions=later, **above(made)) if later else made
+    projection = ProjectRows(exprs=tuple(cells), **fields)
+    return FilterRows(conditions=late_filters, **above(projection)) if late_filters else projection
 
 
-def _cells(scan: Scan, needed: Collection[int]) -> list[Expr]:
-    known = {
-        c.position: col for c, col in zip(scan.table.columns, scan.columns, strict=True) if col.id in needed
+def _output_exprs(scan: Scan, needed: Collection[int]) -> list[Expr]:
+    by_position = {
+        column.position: col
+        for column, col in zip(scan.table.columns, scan.columns, strict=True)
+        if col.id in needed
     }
-    return [known.get(position, Const(TEXT, None)) for position in range(scan.table.next_position)]
+    return [by_position.get(position, Const(TEXT, None)) for position in range(scan.table.next_position)]

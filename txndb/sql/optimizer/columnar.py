@@ -14,40 +14,41 @@ from txndb.errors import ColumnarError
 from txndb.sql.catalog.columnar import columnar_option, copied_table
 from txndb.sql.columnar.queries import Translator
 from txndb.sql.optimizer import costs
-from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, Wanted, holding
+from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, Wanted, layout_fields
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 
 TABLE_ROWS_MIN: Final = 50_000
-"""A part must read a table of this size, or one with columnar = on, to be worth any copies."""
+"""Columnar copies are considered only if a table has this many rows, or has the option columnar = on."""
 
 
 class ColumnarPlanner(PhysicalPlanner):
-    """A planner that uses copies where it can. `rows` has planned the same statement without them."""
+    """A planner that uses columnar copies where it can. `row_planner` has planned the statement without them."""
 
-    def __init__(self, context: PlanContext, rows: PhysicalPlanner, statement: lo.Logical) -> None:
+    def __init__(self, context: PlanContext, row_planner: PhysicalPlanner, statement: lo.Logical) -> None:
         super().__init__(context)
         self.parts: dict[lo.Logical, ph.ColumnarRows | None] = {}
         self.reason = ""
-        """Why the largest part that was turned down runs on rows."""
-        self._rows = rows
+        """The reason why the largest rejected part of the query cannot use columnar copies."""
+        self._row_planner = row_planner
         self._is_forced = context.settings.columnar == "on"
         self._references = _cte_references(statement)
 
     def choose(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
         if node not in self.parts:
             try:
-                self.parts[node] = self._part(node)
+                self.parts[node] = self._columnar_part(node)
             except ColumnarError as error:
-                self.parts[node], self.reason = None, self.reason or error.message
+                self.parts[node] = None
+                self.reason = self.reason or error.message
         part = self.parts[node]
-        if part and (self._is_forced or part.cost < wanted.cost_of(self._rows.choose(node, wanted))):
+        if part and (self._is_forced or part.cost < wanted.cost_of(self._row_planner.choose(node, wanted))):
             return part
         return super().choose(node, wanted)
 
-    def _part(self, node: lo.Logical) -> ph.ColumnarRows | None:
-        on_rows = self._rows.choose(node, ALL_ROWS)
+    def _columnar_part(self, node: lo.Logical) -> ph.ColumnarRows | None:
+        on_rows = self._row_planner.choose(node, ALL_ROWS)
         statistics = self._context.statistics
         if on_rows.cost < costs.COLUMNAR_QUERY and not self._is_forced:
             return None
@@ -57,7 +58,7 @@ class ColumnarPlanner(PhysicalPlanner):
         _, columns = translator.query(node)
         tables = translator.tables.values()
         is_large = any(
-            statistics(one).rows >= TABLE_ROWS_MIN or columnar_option(one) == "on" for one in tables
+            statistics(table).rows >= TABLE_ROWS_MIN or columnar_option(table) == "on" for table in tables
         )
         if not (is_large or self._is_forced):
             return None
@@ -73,7 +74,7 @@ class ColumnarPlanner(PhysicalPlanner):
             query=node,
             tables=tuple(copied_table(table, statistics(table).rows) for table in tables),
             constants=tuple(translator.parameters.wanted.values()),
-            **holding(node.columns),
+            **layout_fields(node.columns),
         )
 
 
@@ -83,7 +84,7 @@ def with_columnar(
     query: lo.Logical,
     plan: Callable[[PhysicalPlanner], ph.Physical],
 ) -> tuple[ph.Physical, str]:
-    """Return the plan of a query, and why it does not use copies if that might surprise."""
+    """Return the plan of a query and, if it was a candidate for columnar copies but uses none, the reason."""
     on_rows = plan(planner)
     setting = context.settings.columnar
     context.has_choices |= _scans_a_table(on_rows)
@@ -98,12 +99,14 @@ def with_columnar(
         return on_rows, "txndb.columnar is off"
     if context.locking:
         return on_rows, "the statement takes locks"
-    mixed = ColumnarPlanner(context, planner, query)
-    columnar = plan(mixed)
+    columnar_planner = ColumnarPlanner(context, planner, query)
+    columnar = plan(columnar_planner)
     if not any(ph.columnar_parts(columnar)) or (setting != "on" and columnar.cost >= on_rows.cost):
-        return on_rows, mixed.reason or "rows are cheaper"
+        return on_rows, columnar_planner.reason or "rows are cheaper"
     estimates: dict[str, Any] = {name: getattr(columnar, name) for name in ph.Physical.__struct_fields__}
-    return ph.ColumnarChoice(columnar=columnar, on_rows=on_rows, reason=mixed.reason, **estimates), ""
+    return ph.ColumnarChoice(
+        columnar=columnar, on_rows=on_rows, reason=columnar_planner.reason, **estimates
+    ), ""
 
 
 def _scans_a_table(node: ph.Physical) -> bool:
@@ -114,4 +117,4 @@ def _scans_a_table(node: ph.Physical) -> bool:
 
 
 def _cte_references(node: lo.Logical) -> Counter[int]:
-    return Counter(one.number for one in lo.walk_plan(node) if isinstance(one, lo.Shared))
+    return Counter(operator.number for operator in lo.walk_plan(node) if isinstance(operator, lo.Shared))

@@ -1,4 +1,4 @@
-"""Questions that rules and access paths ask about conditions."""
+"""Analysis of conditions, shared by the rewrite rules and the access paths."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ _TOTAL_FUNCTIONS: Final = frozenset({"lower", "upper", "length", "btrim", "start
 
 def split(items: Iterable[T], test: Callable[[T], bool]) -> tuple[list[T], list[T]]:
     """Return the items that pass the test, and the others."""
-    passed: list[T] = []
+    matching: list[T] = []
     others: list[T] = []
     for item in items:
-        (passed if test(item) else others).append(item)
-    return passed, others
+        (matching if test(item) else others).append(item)
+    return matching, others
 
 
 def substitute(expr: Expr, values: Mapping[int, Expr]) -> Expr:
@@ -110,15 +110,30 @@ def join_pair(condition: Expr, right_ids: Collection[int], *, volatile: bool = F
     for a, b in (sides, sides[::-1]) if sides else ():
         left = columns_of(a)
         right = columns_of(b)
-        if left and right and all(i in right_ids for i in right) and not any(i in right_ids for i in left):
+        if (
+            left
+            and right
+            and all(column_id in right_ids for column_id in right)
+            and not any(column_id in right_ids for column_id in left)
+        ):
             return a, b
     return None
 
 
 def equality(a: Expr, b: Expr) -> Call:
     """Return `a = b` for types that `sorts_alike` accepts."""
-    found = functions.resolve_operator("=", a.type, b.type)
-    return Call(BOOL, "=", (a, b), found.fn, found.source, found.strict, "i", found.needs, operator=True)
+    resolved = functions.resolve_operator("=", a.type, b.type)
+    return Call(
+        BOOL,
+        "=",
+        (a, b),
+        fn=resolved.fn,
+        source=resolved.source,
+        strict=resolved.strict,
+        volatility="i",
+        needs=resolved.needs,
+        operator=True,
+    )
 
 
 def may_fail(expr: Expr) -> bool:
@@ -136,6 +151,7 @@ def _is_built_in(call: Call) -> bool:
 
 
 def _is_total(expr: Expr) -> bool:
+    """Whether the top node of an expression is defined for all arguments, so that it raises no error itself."""
     if is_harmless(expr) or isinstance(expr, Case | Coalesce | MinMax | IsDistinct):
         return True
     if not isinstance(expr, Call) or not _is_built_in(expr):

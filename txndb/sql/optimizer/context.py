@@ -1,4 +1,4 @@
-"""What one run of the physical planner knows, and what it asks of each plan."""
+"""The inputs of one run of the physical planner, and the properties that it requests from plans."""
 
 from __future__ import annotations
 
@@ -24,13 +24,14 @@ Order = tuple[tuple[int, bool], ...]
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """What the consumer of a plan would like: an order, and the fraction of the rows that it expects to read. A plan
-    states in `Physical.ordering` which leading part of the order it provides."""
+    """The properties that a consumer requests from a plan: an order, and the fraction of the rows that it expects to
+    read. The plan reports in `Physical.ordering` which prefix of the order it provides.
+    """
 
     order: Order = ()
     fraction: float = 1.0
     nearest: NearestSearch | None = None
-    """This is only asked of a scan."""
+    """The requested nearest-neighbor search. Only scans receive one."""
 
     def cost_of(self, plan: Physical) -> float:
         """Return the cost of reading the wanted fraction."""
@@ -43,7 +44,7 @@ Chooser = Callable[[Logical, Wanted], Physical]
 
 
 class PlanContext:
-    """The inputs of one planning, and a record of those that mattered."""
+    """The inputs of one run of the planner. It records the statistics and parameters that the plan depends on."""
 
     def __init__(
         self,
@@ -64,12 +65,12 @@ class PlanContext:
         self.generation = info.statistics.generation
         self.tables: dict[int, tuple[TableDesc, TableStatistics]] = {}
         """The statistics that were read."""
-        self._source = info.statistics
+        self._statistics_source = info.statistics
 
     def statistics(self, table: TableDesc) -> TableStatistics:
         """Return a table's statistics."""
         if table.id not in self.tables:
-            self.tables[table.id] = table, self._source.of(table)
+            self.tables[table.id] = table, self._statistics_source.of(table)
         real = self.tables[table.id][1]
         seed = self.settings.false_statistics
         return falsified(table, real, seed) if seed else real
@@ -91,21 +92,24 @@ class PlanContext:
         return OUTER_PARAM + self.outer_count - 1
 
 
-def holding(columns: Sequence[Col]) -> dict[str, Any]:
+def layout_fields(columns: Sequence[Col]) -> dict[str, Any]:
     """Return the fields of an operator whose rows hold exactly these columns."""
     return {"layout": {column.id: slot for slot, column in enumerate(columns)}, "width": len(columns)}
 
 
-def above(below: Physical, work: float = 0.0, **changed: Any) -> dict[str, Any]:
-    """Return the fields of an operator over `below` that does `work` for each input row. Its rows have the same
-    properties, except those that are `changed`."""
+def above(below: Physical, cost_per_row: float = 0.0, **overrides: Any) -> dict[str, Any]:
+    """Return the fields of an operator that has `below` as its input and adds `cost_per_row` for each input row. All
+    other fields are copied from `below`, except for `overrides`.
+    """
     fields = {name: getattr(below, name) for name in Physical.__struct_fields__}
-    return fields | {"input": below, "cost": below.cost + work * below.rows} | changed
+    return fields | {"input": below, "cost": below.cost + cost_per_row * below.rows} | overrides
 
 
 def compact(below: Physical, columns: Sequence[Col]) -> Physical:
     """Project the rows to exactly these columns, in order."""
-    shape = holding(columns)
-    if below.width == len(columns) and all(below.layout[c.id] == slot for slot, c in enumerate(columns)):
+    shape = layout_fields(columns)
+    if below.width == len(columns) and all(
+        below.layout[column.id] == slot for slot, column in enumerate(columns)
+    ):
         return below
     return ProjectRows(exprs=tuple(columns), **above(below, costs.ROW, **shape))

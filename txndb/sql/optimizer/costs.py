@@ -16,9 +16,9 @@ from txndb.sql.plan.expr import Call, Expr, Quantified, walk
 REQUEST: Final = 150.0
 """A round trip to a range. This lies between the cost of a local and of a remote one."""
 SPAN: Final = 18.0
-"""Each span of a request."""
+"""The cost of each span in a scan request."""
 KEY: Final = 9.0
-"""Each key of a get."""
+"""The cost of each key in a point read."""
 ENTRY: Final = 0.4
 """Stepping over a row or an index entry in a scan."""
 BYTE: Final = 0.003
@@ -30,7 +30,7 @@ MERGED_ENTRY: Final = 2.0
 FETCH: Final = 10.0
 """Fetching the row of an index entry."""
 BATCH_ROWS: Final = 1000.0
-"""The keys or spans that share a request."""
+"""The number of keys or spans that share one request."""
 
 ROW: Final = 0.3
 """Making a row, in a scan, a projection or a join."""
@@ -57,7 +57,9 @@ locking a whole table, of which a narrower scan pays its share."""
 SCANNED_ROWS_MIN: Final = 300.0
 """A full scan is charged for at least this many rows, because a small table may have grown since it was measured."""
 UNFAMILIAR_ORDER: Final = 2000.0
-"""Reading most of a table through a secondary index must save this much. So a small table comes in key order."""
+"""The penalty for reading most of a table through a secondary index. It keeps the rows of small tables in primary key
+order, which users expect.
+"""
 UNCACHED_ENTRY: Final = 0.5
 """The extra cost of an entry in a full scan of a secondary index, whose pages are less often cached than the
 table's."""
@@ -70,11 +72,11 @@ COLUMNAR_QUERY: Final = 2000.0
 """Starting a query on columnar copies."""
 COLUMNAR_SCAN: Final = 1000.0
 COLUMNAR_VALUE: Final = 0.003
-"""Reading one value of one column there."""
+"""Reading one value of a columnar copy."""
 COLUMNAR_SPEEDUP: Final = 50.0
 """DuckDB is taken to do a plan's other work this many times as fast as the row executor."""
 COLUMNAR_OUTPUT: Final = 0.08
-"""Making a Python value of one in DuckDB's result."""
+"""Converting one value of DuckDB's result to a Python value."""
 
 
 def of_columnar(scans: int, values_read: float, row_cost: float, rows: float, width: int) -> float:
@@ -94,10 +96,10 @@ def of_exprs(exprs: Iterable[Expr]) -> float:
     return total
 
 
-def of_sort(rows: float, kept: float) -> float:
-    """Return the cost of sorting rows, of which only the first `kept` are wanted."""
-    kept = min(rows, kept)
-    return SUBPLAN + rows * (ROW + COMPARISON * log2(kept + 1)) + of_spilling(kept)
+def of_sort(rows: float, limit: float) -> float:
+    """Return the cost of sorting rows, of which only the first `limit` are wanted."""
+    limit = min(rows, limit)
+    return SUBPLAN + rows * (ROW + COMPARISON * log2(limit + 1)) + of_spilling(limit)
 
 
 def of_spilling(rows: float, row_bytes: float = 0.0) -> float:

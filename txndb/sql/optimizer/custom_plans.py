@@ -1,6 +1,6 @@
-"""Plans by value: decides which executions of a statement can share a plan.
+"""Custom plans: decides which executions of a statement can share a plan.
 
-A statement is first planned without its parameters. If estimates had anything to decide, each execution evaluates the
+A statement is first planned without its parameters. If the plan depended on estimates, each execution evaluates the
 probes of that generic plan (`values.Probe`). Executions with the same magnitudes, and the same need for locks, share a
 custom plan. Planning repeats only the physical choices, and never the binding or the rules.
 """
@@ -21,7 +21,7 @@ Signature = tuple[int, ...]
 
 
 class PlanChoices:
-    """What the generic plan of a statement depended on, and the means to plan it again."""
+    """The inputs that a statement's generic plan depends on, and a function that plans the statement again."""
 
     def __init__(self, replan: Callable[[PlanContext], Plan], context: PlanContext) -> None:
         self._replan = replan
@@ -38,7 +38,7 @@ class PlanChoices:
         """Whether the statistics and settings are still those of the generic plan."""
         source = info.statistics
         if source.generation != self._generation:
-            if any(source.of(table) is not known for table, known in self._tables.values()):
+            if any(source.of(table) is not planned_with for table, planned_with in self._tables.values()):
                 return False
             self._generation = source.generation
         return info.planner_settings == self._settings

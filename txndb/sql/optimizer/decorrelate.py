@@ -1,4 +1,4 @@
-"""Decorrelation: separates a subquery from the conditions that tie it to the outer row.
+"""Decorrelation: separates a subquery from the conditions that refer to the outer row.
 
 `EXISTS (SELECT … FROM b WHERE b.k = a.k AND …)` asks for each row of a whether b has its key. Without the equality the
 subquery does not depend on that row, so it can be one side of a join, or be hashed once for all outer rows.
@@ -17,16 +17,18 @@ from txndb.sql.plan.expr import Aggregate, Col, Expr, Param, columns_of, conjunc
 
 
 class Correlation:
-    """The ties between a subquery and the input of its `Apply`."""
+    """The references from a subquery to the input of its `Apply`."""
 
     def __init__(self, node: lo.Apply) -> None:
-        self._outer = {index: column for column, index in node.outer}
-        self._as_set = node.kind in ("exists", "set")
+        self._outer_columns = {index: column for column, index in node.outer}
+        self._ignores_duplicates = node.kind in ("exists", "set")
         self._pulled: list[Expr] = []
 
     def over_input(self, expr: Expr) -> Expr:
         """Replace the subquery's parameters with the columns that they stand for."""
-        return transform(expr, lambda node: self._outer.get(node.index) if isinstance(node, Param) else None)
+        return transform(
+            expr, lambda node: self._outer_columns.get(node.index) if isinstance(node, Param) else None
+        )
 
     def pull_up(self, plan: lo.Logical) -> tuple[lo.Logical, list[Expr]] | None:
         """Return a part of the subquery without its correlated conditions, and those as join conditions. The new plan
@@ -35,61 +37,82 @@ class Correlation:
             return None
         self._pulled = []
         rest = self._visit(plan)
-        if rest is None or lo.outer_params(rest) & self._outer.keys():
+        if rest is None or lo.outer_params(rest) & self._outer_columns.keys():
             return None
         return rest, [self.over_input(condition) for condition in self._pulled]
 
     def for_join(self, plan: lo.Logical) -> tuple[lo.Logical, list[Expr]] | None:
-        """Like `pull_up`, for a join. That needs an equality. A join reads rows that no outer row asks for, computes
-        its keys before the conditions that guard them, and may run before other joins, so none of that may fail."""
-        found = self.pull_up(plan)
-        if found is None or not any(join_pair(condition, ids_of(found[0])) for condition in found[1]):
+        """Like `pull_up`, but return None unless the result can be one side of a join.
+
+        That requires an equality, and expressions that cannot raise errors: a join reads rows that no outer row asks
+        for, computes its keys before the conditions that guard them, and may run before other joins.
+        """
+        pulled_up = self.pull_up(plan)
+        if pulled_up is None:
             return None
-        own = ids_of(found[0])
-        keys = [side for condition in found[1] for side in join_pair(condition, own) or ()]
-        return None if can_fail(found[0]) or any(map(may_fail, keys if self._as_set else found[1])) else found
+        inner, conditions = pulled_up
+        inner_ids = ids_of(inner)
+        keys = [side for condition in conditions for side in join_pair(condition, inner_ids) or ()]
+        if (
+            not keys
+            or can_fail(inner)
+            or any(map(may_fail, keys if self._ignores_duplicates else conditions))
+        ):
+            return None
+        return pulled_up
 
     def _visit(self, node: lo.Logical) -> lo.Logical | None:
         match node:
-            case lo.Sort() | lo.Distinct(on=()) if self._as_set:
+            case lo.Sort() | lo.Distinct(on=()) if self._ignores_duplicates:
                 return self._visit(node.inputs()[0])
             case lo.Scan():
-                kept = self._keep(node.filters)
+                uncorrelated = self._pull_correlated(node.filters)
                 needed = None if node.needed is None else node.needed.union(self._pulled_columns(node))
-                return replace(node, filters=kept, needed=needed)
+                return replace(node, filters=uncorrelated, needed=needed)
             case lo.Filter():
                 below = self._visit(node.input)
-                return below and lo.Filter(below.columns, below, self._keep(node.conditions))
+                return below and lo.Filter(below.columns, below, self._pull_correlated(node.conditions))
             case lo.Barrier():
                 below = self._visit(node.input)
                 return below and node.with_inputs((below,))
             case lo.Join(kind="INNER"):
                 left = self._visit(node.left)
                 right = self._visit(node.right)
-                return left and right and lo.make_join("INNER", left, right, self._keep(node.conditions))
+                return (
+                    left
+                    and right
+                    and lo.make_join("INNER", left, right, self._pull_correlated(node.conditions))
+                )
             case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
                 left = self._visit(node.left)
                 return left and node.with_inputs((left, node.right))
             case lo.Project():
                 if (below := self._visit(node.input)) is None:
                     return None
-                extra = tuple(c for c in self._pulled_columns(below).values() if c not in node.columns)
+                extra = tuple(
+                    column for column in self._pulled_columns(below).values() if column not in node.columns
+                )
                 return lo.Project((*node.columns, *extra), below, (*node.exprs, *extra))
         return node
 
-    def _keep(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
+    def _pull_correlated(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
         """Pull up the correlated conditions, and return the others."""
-        pulled, kept = split(conjuncts(*conditions), self.is_correlated)
+        pulled, uncorrelated = split(conjuncts(*conditions), self.is_correlated)
         self._pulled += pulled
-        return tuple(kept)
+        return tuple(uncorrelated)
 
     def _pulled_columns(self, node: lo.Logical) -> dict[int, Col]:
-        own = ids_of(node)
-        return {i: column for one in self._pulled for i, column in columns_of(one).items() if i in own}
+        node_ids = ids_of(node)
+        return {
+            column_id: column
+            for condition in self._pulled
+            for column_id, column in columns_of(condition).items()
+            if column_id in node_ids
+        }
 
     def is_correlated(self, expr: Expr) -> bool:
         """Whether the expression reads the outer row."""
-        return any(isinstance(node, Param) and node.index in self._outer for node in walk(expr))
+        return any(isinstance(node, Param) and node.index in self._outer_columns for node in walk(expr))
 
 
 def can_fail(plan: lo.Logical) -> bool:

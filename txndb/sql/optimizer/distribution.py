@@ -23,7 +23,7 @@ SAMPLE_MAX: Final = 24
 
 
 class Distribution:
-    """Each method returns a fraction of the table's rows."""
+    """Selectivity estimates for one column. Each estimate is a fraction of the table's rows."""
 
     def __init__(
         self,
@@ -37,9 +37,12 @@ class Distribution:
         self.rows = max(1.0, rows)
         self.statistics = statistics
         self._type = type_
-        self.null_fraction = (
-            0.0 if not_null else statistics.null_fraction if statistics else NULL_FRACTION_DEFAULT
-        )
+        if not_null:
+            self.null_fraction = 0.0
+        elif statistics:
+            self.null_fraction = statistics.null_fraction
+        else:
+            self.null_fraction = NULL_FRACTION_DEFAULT
         if unique:
             distinct = self.rows
         elif statistics is not None and statistics.distinct:
@@ -48,22 +51,26 @@ class Distribution:
             distinct = 2.0 if type_.kind == "bool" else max(DISTINCT_DEFAULT, self.rows / ROWS_PER_VALUE_MAX)
         self.distinct = max(1.0, min(distinct, self.rows))
         self.typical = (1.0 - self.null_fraction) / self.distinct
-        """The fraction of a value that is not known."""
+        """The expected fraction of rows that equal an unknown value."""
         self._frequencies = statistics.common_frequencies if statistics and not unique else ()
-        self._uncommon = max(0.0, 1.0 - self.null_fraction - sum(self._frequencies))
-        self._rare = self._uncommon / max(1.0, self.distinct - len(self._frequencies))
+        self._uncommon_fraction = max(0.0, 1.0 - self.null_fraction - sum(self._frequencies))
+        self._rare_value_fraction = self._uncommon_fraction / max(1.0, self.distinct - len(self._frequencies))
 
     @property
     def is_skewed(self) -> bool:
         """Whether the number of rows that equal a value depends enough on that value to change a plan."""
-        most = max(self._frequencies, default=0.0)
-        return most * self.rows >= 16 and most > 3 * self._rare
+        top_frequency = max(self._frequencies, default=0.0)
+        return top_frequency * self.rows >= 16 and top_frequency > 3 * self._rare_value_fraction
 
     @property
     def is_ordered(self) -> bool:
-        """Whether `between` has anything to go by."""
-        known = self.statistics
-        return known is not None and bool(known.histogram or known.common_values) and compares(self._type)
+        """Whether the statistics have ordered values, which `between` needs."""
+        statistics = self.statistics
+        return (
+            statistics is not None
+            and bool(statistics.histogram or statistics.common_values)
+            and compares(self._type)
+        )
 
     def _keys(self, values: Iterable[Any], key: Callable[[Any], Any] | None) -> list[Any]:
         return list(values if key is None else map(key, values))
@@ -79,7 +86,7 @@ class Distribution:
         if value is None:
             return 0.0
         key, common = self._common
-        return common.get(value if key is None else key(value), self._rare)
+        return common.get(value if key is None else key(value), self._rare_value_fraction)
 
     @cached_property
     def _sorted(self) -> tuple[Callable[[Any], Any] | None, list[Any], list[Any], list[float]]:
@@ -95,15 +102,20 @@ class Distribution:
         """Return the fraction within bounds, either of which may be `OPEN_BOUND`."""
         if low is None or high is None:
             return 0.0
-        below = 0.0 if low is OPEN_BOUND else self._below(low, not low_inclusive)
-        up_to = 1.0 - self.null_fraction if high is OPEN_BOUND else self._below(high, high_inclusive)
+        below = 0.0 if low is OPEN_BOUND else self._fraction_below(low, inclusive=not low_inclusive)
+        up_to = (
+            1.0 - self.null_fraction
+            if high is OPEN_BOUND
+            else self._fraction_below(high, inclusive=high_inclusive)
+        )
         return max(up_to - below, min(self.typical, 1.0 / self.rows))
 
-    def _below(self, value: Any, inclusive: bool) -> float:
+    def _fraction_below(self, value: Any, inclusive: bool) -> float:
         key, histogram, common, sums = self._sorted
         sought = value if key is None else key(value)
-        at = bisect_left(common, sought)
-        at += inclusive and at < len(common) and common[at] == sought
+        index = bisect_left(common, sought)
+        if inclusive and index < len(common) and common[index] == sought:
+            index += 1
         share = 0.5
         if len(histogram) > 1:
             end = bisect_left(histogram, sought)
@@ -111,8 +123,8 @@ class Distribution:
             if 0 < end < len(histogram):
                 assert self.statistics is not None
                 low, high = self.statistics.histogram[end - 1 : end + 1]
-                share = (end - 1 + _position(low, value, high)) / (len(histogram) - 1)
-        return sums[at] + share * self._uncommon
+                share = (end - 1 + _interpolate(low, value, high)) / (len(histogram) - 1)
+        return sums[index] + share * self._uncommon_fraction
 
     def passing(self, test: Callable[[Any], Any], default: float) -> float:
         """Return the fraction that passes a test, judging by some of the sampled values."""
@@ -126,12 +138,16 @@ class Distribution:
         return sum(frequency for value, frequency in common if test(value)) + max(0.0, rest) * share
 
 
-def _position(low: Any, value: Any, high: Any) -> float:
+def _interpolate(low: Any, value: Any, high: Any) -> float:
     """Return where a value lies between two bounds of a histogram, from 0 to 1."""
     if isinstance(value, str) and isinstance(low, str) and isinstance(high, str):
-        shared = next((at for at, (a, b) in enumerate(zip(low, high, strict=False)) if a != b), len(low))
-        low, value, high = (_as_number(text[shared : shared + 6]) for text in (low, value, high))
-    if not all(isinstance(one, int | float | Decimal) for one in (low, value, high)):
+        prefix_length = next(
+            (index for index, (a, b) in enumerate(zip(low, high, strict=False)) if a != b), len(low)
+        )
+        low, value, high = (
+            _as_number(text[prefix_length : prefix_length + 6]) for text in (low, value, high)
+        )
+    if not all(isinstance(point, int | float | Decimal) for point in (low, value, high)):
         return 0.5
     width = float(high) - float(low)
     share = (float(value) - float(low)) / width if width > 0 else 0.5
@@ -139,4 +155,4 @@ def _position(low: Any, value: Any, high: Any) -> float:
 
 
 def _as_number(text: str) -> float:
-    return sum(min(ord(character), 127) / 128.0**at for at, character in enumerate(text))
+    return sum(min(ord(character), 127) / 128.0**index for index, character in enumerate(text))

@@ -14,15 +14,15 @@ from txndb.sql.catalog.statistics import ColumnStatistics, TableStatistics
 def falsified(table: TableDesc, real: TableStatistics, seed: int) -> TableStatistics:
     """Return arbitrary sizes and numbers of distinct values. They depend only on the seed and the table's name."""
 
-    def draw(options: Sequence[float], *what: object) -> float:
-        digest = blake2s(repr((seed, table.name, *what)).encode()).digest()
+    def draw(options: Sequence[float], *labels: object) -> float:
+        digest = blake2s(repr((seed, table.name, *labels)).encode()).digest()
         return options[digest[0] % len(options)]
 
     columns = {}
     for column in table.columns:
-        known = real.columns.get(column.position) or ColumnStatistics(column.type_oid, 0.0, 1.0, 8)
+        actual = real.columns.get(column.position) or ColumnStatistics(column.type_oid, 0.0, 1.0, 8)
         columns[column.position] = replace(
-            known,
+            actual,
             distinct=draw((2.0, 2.0, 30.0, 1000.0, -0.1, -1.0), "distinct", column.name),
             null_fraction=draw((0.0, 0.001, 0.5), "nulls", column.name),
         )

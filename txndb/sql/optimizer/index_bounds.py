@@ -1,4 +1,4 @@
-"""Which part of an index the restrictions of a scan select, and in which order that part is."""
+"""Derives the bounds of an index scan from restrictions, and the order in which the scan returns rows."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class IndexMatch(msgspec.Struct, frozen=True):
 
     def remaining(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
         """Return the conditions that the bounds do not ensure."""
-        ensured = {id(one.source) for one in self.used if one.exact}
+        ensured = {id(restriction.source) for restriction in self.used if restriction.exact}
         return tuple(condition for condition in conditions if id(condition) not in ensured)
 
 
@@ -58,43 +58,59 @@ def match_index(
     used = []
     spans = estimator.distinct(key[0], 1.0) if skip else 1.0
     for column in key[len(prefix) :]:
-        listed = [one for one in restrictions if one.column == column and one.kind in _PREFERENCE]
-        best = min(listed, key=lambda one: (estimator.count(one), _PREFERENCE.index(one.kind)), default=None)
+        candidates = [
+            restriction
+            for restriction in restrictions
+            if restriction.column == column and restriction.kind in _PREFERENCE
+        ]
+        best = min(
+            candidates,
+            key=lambda restriction: (estimator.count(restriction), _PREFERENCE.index(restriction.kind)),
+            default=None,
+        )
         if best is None or (spans > 1 and spans * estimator.count(best) > max(spans, SPANS_MAX)):
             break
         assert best.kind != "low" and best.kind != "high"
         prefix.append(KeyPart(best.kind, best.values))
         used.append(best)
         spans *= estimator.count(best)
-    rest = key[len(prefix) :]
+    remaining_key = key[len(prefix) :]
     directions = index.descending[len(prefix) :]
-    low, high = (_tightest(estimator, restrictions, rest, kind) for kind in ("low", "high"))
+    low, high = (_tightest_bound(estimator, restrictions, remaining_key, kind) for kind in ("low", "high"))
     bounds = Bounds(
-        tuple(prefix),
-        _values(low, rest, directions),
-        low is None or low.inclusive,
-        _values(high, rest, directions),
-        high is None or high.inclusive,
+        prefix=tuple(prefix),
+        low=_bound_values(low, remaining_key, directions),
+        low_inclusive=low is None or low.inclusive,
+        high=_bound_values(high, remaining_key, directions),
+        high_inclusive=high is None or high.inclusive,
     )
     return IndexMatch(index, bounds, used + [end for end in (low, high) if end is not None], spans)
 
 
-def _tightest(
-    estimator: Estimator, restrictions: Sequence[Restriction], rest: Sequence[Col], kind: str
+def _tightest_bound(
+    estimator: Estimator, restrictions: Sequence[Restriction], remaining_key: Sequence[Col], kind: str
 ) -> Restriction | None:
-    ends = [one for one in restrictions if rest and one.column == rest[0] and one.kind == kind]
+    ends = [
+        restriction
+        for restriction in restrictions
+        if remaining_key and restriction.column == remaining_key[0] and restriction.kind == kind
+    ]
     if len(ends) < 2:
         return next(iter(ends), None)
     return min(ends, key=lambda end: (estimator.of_restrictions([end]), -len(end.values)))
 
 
-def _values(end: Restriction | None, rest: Sequence[Col], directions: Sequence[bool]) -> tuple[Expr, ...]:
+def _bound_values(
+    end: Restriction | None, remaining_key: Sequence[Col], directions: Sequence[bool]
+) -> tuple[Expr, ...]:
     """Return the values of a bound, as far as its columns are those of the index and have one direction."""
     if end is None:
         return ()
     count = 1
-    for own, column, descending in zip(end.following, rest[1:], directions[1:], strict=False):
-        if own != column or descending != directions[0]:
+    for bound_column, column, descending in zip(
+        end.following, remaining_key[1:], directions[1:], strict=False
+    ):
+        if bound_column != column or descending != directions[0]:
             break
         count += 1
     return end.values[:count]

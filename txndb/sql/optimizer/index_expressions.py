@@ -35,13 +35,13 @@ def predicate_of(scan: Scan, index: IndexDesc) -> list[Expr]:
 def is_implied(scan: Scan, index: IndexDesc, filters: Sequence[Expr]) -> bool:
     """Whether the filters imply the index's predicate. This is always true for an index without one."""
     parts = predicate_of(scan, index)
-    return index.where < 0 or (bool(parts) and all(_follows(part, filters) for part in parts))
+    return index.where < 0 or (bool(parts) and all(_follows_from(part, filters) for part in parts))
 
 
-def _follows(part: Expr, filters: Sequence[Expr]) -> bool:
+def _follows_from(part: Expr, filters: Sequence[Expr]) -> bool:
     match part:
         case IsTest(test="NULL", negated=True, arg=Col() as column) if column.type.kind != "record":
-            return any(rejects_null(one, {column.id}) for one in filters)
+            return any(rejects_null(condition, {column.id}) for condition in filters)
     return part in filters
 
 
@@ -56,48 +56,54 @@ def inverted_searches(scan: Scan, filters: Sequence[Expr]) -> Iterator[tuple[Inv
             for side, operator, value in _operator_forms(condition):
                 column = finder.column(side)
                 if column in key and not columns_of(value) and not is_volatile(value):
-                    place = key.index(column)
-                    found = index.classes[place]
-                    if operator in found.operators and (
-                        found.family != "scalar" or _is_alike(column, side, value)
+                    key_position = key.index(column)
+                    opclass = index.classes[key_position]
+                    if operator in opclass.operators and (
+                        opclass.family != "scalar" or _have_same_encoding(column, side, value)
                     ):
-                        yield InvertedSearch(index, place, operator, value), condition
+                        yield InvertedSearch(index, key_position, operator, value), condition
 
 
-def _is_alike(*exprs: Expr) -> bool:
+def _have_same_encoding(*exprs: Expr) -> bool:
     """Whether equal values of these expressions have the same key encoding."""
     oids = {expr.type.oid for expr in exprs}
     is_one_type = len(oids) == 1 or oids <= INTEGER_OIDS or oids <= TEXT_OIDS
     return is_one_type and not any(expr.type.is_nondeterministic for expr in exprs)
 
 
-def _operator_forms(one: Expr) -> Iterator[tuple[Expr, str, Expr]]:
+def _operator_forms(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
     """Yield a binary operator as (left, operator, right), and also commuted if possible."""
-    if isinstance(one, Call) and one.operator and len(one.args) == 2:
-        yield one.args[0], one.name, one.args[1]
-        if one.name in ("<@", "@>", "&&", "@@", "=", "-|-"):
-            yield one.args[1], {"<@": "@>", "@>": "<@"}.get(one.name, one.name), one.args[0]
+    if isinstance(condition, Call) and condition.operator and len(condition.args) == 2:
+        yield condition.args[0], condition.name, condition.args[1]
+        if condition.name in ("<@", "@>", "&&", "@@", "=", "-|-"):
+            yield (
+                condition.args[1],
+                {"<@": "@>", "@>": "<@"}.get(condition.name, condition.name),
+                condition.args[0],
+            )
 
 
 def wants_constants(scan: Scan) -> bool:
     """Whether an index might be used if parameters were the constants of its expression or condition."""
     filters = conjuncts(*scan.filters)
     sides = [arg for condition in filters for arg in condition.children()]
-    known = [part for _, expr in scan.expressions for part in (expr, *conjuncts(expr))]
+    index_exprs = [part for _, expr in scan.expressions for part in (expr, *conjuncts(expr))]
     return any(
-        part != expr and _matches_with_params(part, expr) for part in known for expr in (*filters, *sides)
+        part != expr and _matches_with_params(part, expr)
+        for part in index_exprs
+        for expr in (*filters, *sides)
     )
 
 
-def _matches_with_params(known: Expr, expr: Expr) -> bool:
-    """Whether `expr` equals `known`, except that it may have parameters where `known` has constants."""
-    if isinstance(known, Const):
-        return known == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
-    own = known.children()
-    others = expr.children()
+def _matches_with_params(index_expr: Expr, expr: Expr) -> bool:
+    """Whether `expr` equals `index_expr`, except that it may have parameters where `index_expr` has constants."""
+    if isinstance(index_expr, Const):
+        return index_expr == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
+    index_args = index_expr.children()
+    args = expr.children()
     return (
-        type(known) is type(expr)
-        and len(own) == len(others)
-        and (known == expr if not own else expr.with_children(own) == known)
-        and all(map(_matches_with_params, own, others))
+        type(index_expr) is type(expr)
+        and len(index_args) == len(args)
+        and (index_expr == expr if not index_args else expr.with_children(index_args) == index_expr)
+        and all(map(_matches_with_params, index_args, args))
     )

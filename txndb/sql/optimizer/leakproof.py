@@ -44,10 +44,10 @@ def is_harmless(expr: Expr) -> bool:
             return all(item.type.kind != "array" for item in expr.items)
         case Call(cast=True):
             return expr.source == "{0}" or (expr.name in _WIDENING and expr.type.typmod < 0)
-    return _compares(expr)
+    return _is_safe_comparison(expr)
 
 
-def _compares(expr: Expr) -> bool:
+def _is_safe_comparison(expr: Expr) -> bool:
     if not isinstance(expr, Call | Quantified) or expr.name not in _COMPARISONS:
         return False
     left, right = (part.type for part in expr.children())
@@ -59,10 +59,12 @@ def _compares(expr: Expr) -> bool:
 def computed_bound(condition: Expr) -> Expr | None:
     """If a comparison is leakproof except for one side that is the same for all rows, return that side. Once it has
     been evaluated without a row, it cannot fail on one."""
-    if not _compares(condition):
+    if not _is_safe_comparison(condition):
         return None
-    others = [side for side in condition.children() if not is_leakproof(side)]
-    if len(others) != 1 or columns_of(others[0]) or is_volatile(others[0]):
+    unsafe_sides = [side for side in condition.children() if not is_leakproof(side)]
+    if len(unsafe_sides) != 1 or columns_of(unsafe_sides[0]) or is_volatile(unsafe_sides[0]):
         return None
-    calls = any(isinstance(node, Call) and isinstance(node.fn, RoutineCall) for node in walk(others[0]))
-    return None if calls else others[0]
+    calls_routine = any(
+        isinstance(node, Call) and isinstance(node.fn, RoutineCall) for node in walk(unsafe_sides[0])
+    )
+    return None if calls_routine else unsafe_sides[0]

@@ -26,7 +26,9 @@ class Pruning:
         self._levels = levels
         self.values: list[Expr] = []
         """The expressions that partition keys are compared with."""
-        self._tests = {one: self._all(level, filters) for one, level in levels.items()}
+        self._tests = {
+            parent_id: self._conjunction_test(level, filters) for parent_id, level in levels.items()
+        }
 
     @property
     def prunes(self) -> bool:
@@ -39,64 +41,72 @@ class Pruning:
             return [table_id]
         children = self._levels[table_id].table.child_ids
         test = self._tests[table_id]
-        kept = children if test is None else filter(test(values).__contains__, children)
-        return [leaf for child in kept for leaf in self.partitions(values, child)]
+        remaining = children if test is None else filter(test(values).__contains__, children)
+        return [leaf for child in remaining for leaf in self.partitions(values, child)]
 
-    def _slot(self, value: Expr) -> int:
+    def _add_value(self, value: Expr) -> int:
         self.values.append(value)
         return len(self.values) - 1
 
-    def _all(self, level: PartitionLevel, conditions: Sequence[Expr]) -> Test | None:
+    def _conjunction_test(self, level: PartitionLevel, conditions: Sequence[Expr]) -> Test | None:
         if len(level.key) > 1:
             equal = [
-                [v for c in conditions for op, v in _key_comparisons(part, c) if op == "="]
+                [operand for term in conditions for op, operand in _key_comparisons(part, term) if op == "="]
                 for part in level.key
             ]
             if all(equal):
-                slots = [self._slot(some[0]) for some in equal]
+                slots = [self._add_value(candidates[0]) for candidates in equal]
                 return lambda values: {level.partition_bounds.find([values[slot] for slot in slots])}
             if level.table.strategy == "hash":
                 return None
-        tests = [test for condition in conditions if (test := self._test(level, condition))]
+        tests = [test for condition in conditions if (test := self._condition_test(level, condition))]
         return (lambda values: set.intersection(*[test(values) for test in tests])) if tests else None
 
-    def _test(self, level: PartitionLevel, condition: Expr) -> Test | None:
+    def _condition_test(self, level: PartitionLevel, condition: Expr) -> Test | None:
         key = level.key[0]
         partition_bounds = level.partition_bounds
         match condition:
             case And():
-                return self._all(level, condition.args)
+                return self._conjunction_test(level, condition.args)
             case Or():
-                return _any([self._all(level, (arg,)) for arg in condition.args])
+                return _disjunction_test([self._conjunction_test(level, (arg,)) for arg in condition.args])
             case IsTest(test="NULL", negated=False) if condition.arg == key:
                 return lambda _: {partition_bounds.find((None,))}
             case InList() if all(
                 _compares_key(key, condition.arg, item, item.type) for item in condition.items
             ):
-                return _any([self._comparison(partition_bounds, "=", item) for item in condition.items])
+                return _disjunction_test(
+                    [self._comparison_test(partition_bounds, "=", item) for item in condition.items]
+                )
             case Quantified(name="=", all=False, array=array) if _compares_key(
                 key, condition.left, array, element_of(array.type)
             ):
-                slot = self._slot(array)
+                slot = self._add_value(array)
                 return lambda values: {
-                    one for v in _elements(values[slot]) for one in partition_bounds.may_hold("=", v)
+                    partition_id
+                    for operand in _elements(values[slot])
+                    for partition_id in partition_bounds.may_hold("=", operand)
                 }
         for operator, value in _key_comparisons(key, condition):
             if operator == "=" or partition_bounds.strategy != "hash":
-                return self._comparison(partition_bounds, operator, value)
+                return self._comparison_test(partition_bounds, operator, value)
         return None
 
-    def _comparison(self, partition_bounds: PartitionBounds, operator: str, value: Expr) -> Test:
-        slot = self._slot(value)
+    def _comparison_test(self, partition_bounds: PartitionBounds, operator: str, value: Expr) -> Test:
+        slot = self._add_value(value)
         return lambda values: partition_bounds.may_hold(operator, values[slot])
 
 
 def _elements(array: Any) -> list[Any]:
-    return [one for item in array for one in _elements(item)] if isinstance(array, list) else [array]
+    return [element for item in array for element in _elements(item)] if isinstance(array, list) else [array]
 
 
-def _any(tests: Sequence[Test | None]) -> Test | None:
-    return (lambda values: {one for test in tests if test for one in test(values)}) if all(tests) else None
+def _disjunction_test(tests: Sequence[Test | None]) -> Test | None:
+    return (
+        (lambda values: {partition_id for test in tests if test for partition_id in test(values)})
+        if all(tests)
+        else None
+    )
 
 
 def _key_comparisons(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:

@@ -17,7 +17,7 @@ from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.access_paths import AccessPaths
 from txndb.sql.optimizer.append import plan_append
 from txndb.sql.optimizer.conditions import substitute
-from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted, above, compact, holding
+from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted, above, compact, layout_fields
 from txndb.sql.optimizer.joins.search import JoinSearch
 from txndb.sql.optimizer.properties import has_own_order
 from txndb.sql.optimizer.sorting import as_order, plan_limit, plan_sort, sort_rows
@@ -51,26 +51,25 @@ class PhysicalPlanner:
         yield_point(5)
         if self._context.is_draft:
             wanted = ALL_ROWS
-        found = self._chosen.get((node, wanted))
-        if found is None:
-            found = self._chosen[node, wanted] = _PLANNERS.get(type(node), PhysicalPlanner._other)(
-                self, node, wanted
-            )
-        return found
+        plan = self._chosen.get((node, wanted))
+        if plan is None:
+            plan_node = _PLANNERS.get(type(node), PhysicalPlanner._plan_leaf)
+            plan = self._chosen[node, wanted] = plan_node(self, node, wanted)
+        return plan
 
-    def _scan(self, node: lo.Scan, wanted: Wanted) -> ph.Physical:
+    def _plan_scan(self, node: lo.Scan, wanted: Wanted) -> ph.Physical:
         if node.child_scans is not None:
             return plan_append(self._context, node, wanted)
         if node not in self._searches:
             self._searches[node] = AccessPaths(self._context, node)
         return self._searches[node].best(wanted)
 
-    def _join(self, node: lo.Join, wanted: Wanted) -> ph.Physical:
+    def _plan_join(self, node: lo.Join, wanted: Wanted) -> ph.Physical:
         if node not in self._searches:
             self._searches[node] = JoinSearch(self._context, self.choose, node)
         return self._searches[node].best(wanted)
 
-    def _filter(self, node: lo.Filter, wanted: Wanted) -> ph.Physical:
+    def _plan_filter(self, node: lo.Filter, wanted: Wanted) -> ph.Physical:
         below = self.choose(node.input, wanted)
         if not node.conditions:
             return below
@@ -79,58 +78,74 @@ class PhysicalPlanner:
             conditions=node.conditions, **above(below, costs.of_exprs(node.conditions), rows=rows)
         )
 
-    def _project(self, node: lo.Project, wanted: Wanted) -> ph.Physical:
-        made = node.definitions()
+    def _plan_project(self, node: lo.Project, wanted: Wanted) -> ph.Physical:
+        definitions = node.definitions()
         if wanted.order:
-            self.choose(node.input, ALL_ROWS)  # this makes the index expressions below known
-        below = self.choose(node.input, Wanted(self._order_below(wanted.order, made), wanted.fraction))
+            # Planning the input registers its index expressions with the estimator.
+            self.choose(node.input, ALL_ROWS)
+        below = self.choose(node.input, Wanted(self._order_below(wanted.order, definitions), wanted.fraction))
         for column, expr in zip(node.columns, node.exprs, strict=True):
             self._estimator.add_alias(column, expr)
-        passed = {i: expr.id for i, expr in made.items() if isinstance(expr, Col)}
-        fields = holding(node.columns) | {
-            "nonnull": frozenset(i for i, source in passed.items() if source in below.nonnull),
-            "fixed": frozenset(i for i, source in passed.items() if source in below.fixed),
+        source_ids = {column_id: expr.id for column_id, expr in definitions.items() if isinstance(expr, Col)}
+        fields = layout_fields(node.columns) | {
+            "nonnull": frozenset(
+                column_id for column_id, source in source_ids.items() if source in below.nonnull
+            ),
+            "fixed": frozenset(
+                column_id for column_id, source in source_ids.items() if source in below.fixed
+            ),
             "ordering": wanted.order[: len(below.ordering)],
         }
         exprs = node.exprs
         if exprs == node.columns and (below.layout, below.width) == (fields["layout"], len(exprs)):
             return replace(below, ordering=fields["ordering"])
         if isinstance(below, ph.ProjectRows) and _may_merge(exprs, below):
-            lower = {column: below.exprs[slot] for column, slot in below.layout.items()}
-            exprs = tuple(substitute(expr, lower) for expr in exprs)
+            input_exprs = {column: below.exprs[slot] for column, slot in below.layout.items()}
+            exprs = tuple(substitute(expr, input_exprs) for expr in exprs)
             below = below.input
         return ph.ProjectRows(exprs=exprs, **above(below, costs.ROW + costs.of_exprs(exprs), **fields))
 
-    def _order_below(self, order: Order, made: dict[int, Expr]) -> Order:
+    def _order_below(self, order: Order, definitions: dict[int, Expr]) -> Order:
         """Translate an order to the columns that define its keys, as far as those are columns."""
         below = []
         for column_id, descending in order:
-            source = self._estimator.column(made[column_id]) if column_id in made else None
+            source = self._estimator.column(definitions[column_id]) if column_id in definitions else None
             if source is None or source.type.oid == BPCHAR.oid:
                 break
             below.append((source.id, descending))
         return tuple(below)
 
-    def _distinct(self, node: lo.Distinct, wanted: Wanted) -> ph.Physical:
+    def _plan_distinct(self, node: lo.Distinct, wanted: Wanted) -> ph.Physical:
         below = self.choose(node.input, wanted)
         keys = node.on or node.columns
         rows = self._estimator.groups(keys, below.rows)
         return ph.DistinctRows(keys=keys, **above(below, costs.HASH_BUILD, rows=rows))
 
-    def _aggregation(self, node: lo.Aggregation, wanted: Wanted) -> ph.Physical:
+    def _plan_aggregation(self, node: lo.Aggregation, wanted: Wanted) -> ph.Physical:
         """Choose between hashing, and finishing each group as it ends in sorted input."""
         below = self.choose(node.input, ALL_ROWS)
         keys = {column.id: key for column, key in zip(node.columns, node.keys, strict=False)}
         for column, key in zip(node.columns, node.keys, strict=False):
             self._estimator.add_alias(column, key)
         rows = self._estimator.groups([k for k in node.keys if not _is_fixed(k, below)], below.rows)
-        hashed = _aggregate(node, below, rows, None, self._context.penalty("hashagg") if keys else 0.0)
+        hashed = _make_aggregate(
+            node, below, rows, ordering=None, penalty=self._context.penalty("hashagg") if keys else 0.0
+        )
         if not keys or has_own_order(node.input) or any(map(is_volatile, node.keys)):
             return hashed
-        given = wanted.order[: next((at for at, (c, _) in enumerate(wanted.order) if c not in keys), None)]
-        directions = dict(reversed(given))
-        ids = dict.fromkeys([*(column for column, _ in given), *keys])
-        items = [lo.SortItem(keys[i], directions.get(i, False), directions.get(i, False)) for i in ids]
+        provided_order = wanted.order[
+            : next((at for at, (c, _) in enumerate(wanted.order) if c not in keys), None)
+        ]
+        directions = dict(reversed(provided_order))
+        ids = dict.fromkeys([*(column for column, _ in provided_order), *keys])
+        items = [
+            lo.SortItem(
+                keys[column_id],
+                descending=directions.get(column_id, False),
+                nulls_first=directions.get(column_id, False),
+            )
+            for column_id in ids
+        ]
         order = as_order(self._context, items, below)
         ordered = self.choose(node.input, Wanted(order, wanted.fraction)) if order else below
         if len(ordered.ordering) < len(items) and not self._context.penalty("hashagg"):
@@ -138,43 +153,50 @@ class PhysicalPlanner:
         if BPCHAR.oid in (key.type.oid for key in node.keys):
             return hashed
         self._context.has_choices = True
-        streamed = _aggregate(node, sort_rows(self._context, ordered, items), rows, given, 0.0)
-        return streamed if given or wanted.cost_of(streamed) <= hashed.cost else hashed
+        streamed = _make_aggregate(
+            node, sort_rows(self._context, ordered, items), rows, ordering=provided_order, penalty=0.0
+        )
+        return streamed if provided_order or wanted.cost_of(streamed) <= hashed.cost else hashed
 
-    def _window(self, node: lo.Window, wanted: Wanted) -> ph.Physical:
+    def _plan_window(self, node: lo.Window, wanted: Wanted) -> ph.Physical:
         partition = node.calls[0].partition
         order = node.calls[0].order
         items = (*(lo.SortItem(key) for key in partition), *(lo.SortItem(*key) for key in order))
         rows = lo.Sort(node.input.columns, node.input, items) if items else node.input
         below = self.choose(rows, Wanted(wanted.order if items else ()))
-        made = node.columns[len(node.input.columns) :]
-        layout = below.layout | {column.id: below.width + at for at, column in enumerate(made)}
-        fields = above(below, costs.GROUP * (1 + len(made)), layout=layout, width=below.width + len(made))
+        window_columns = node.columns[len(node.input.columns) :]
+        layout = below.layout | {column.id: below.width + at for at, column in enumerate(window_columns)}
+        fields = above(
+            below,
+            costs.GROUP * (1 + len(window_columns)),
+            layout=layout,
+            width=below.width + len(window_columns),
+        )
         return ph.WindowRows(calls=node.calls, **fields | {"startup_cost": fields["cost"]})
 
-    def _set_operation(self, node: lo.SetOp, wanted: Wanted) -> ph.Physical:
+    def _plan_set_operation(self, node: lo.SetOp, wanted: Wanted) -> ph.Physical:
         streams = node.op == "UNION"
         inner = Wanted((), wanted.fraction if streams else 1.0)
         left, right = (compact(self.choose(side, inner), side.columns) for side in node.inputs())
         for column, source in zip(node.columns, node.left.columns, strict=True):
             self._estimator.add_alias(column, source)
-        both = left.rows + right.rows
+        input_rows = left.rows + right.rows
         return ph.SetOperation(
-            rows=both if streams else left.rows,
+            rows=input_rows if streams else left.rows,
             startup_cost=left.startup_cost + (0.0 if streams else right.cost),
-            cost=left.cost + right.cost + (0.0 if streams and node.all else both * costs.HASH_BUILD),
+            cost=left.cost + right.cost + (0.0 if streams and node.all else input_rows * costs.HASH_BUILD),
             op=node.op,
             all=node.all,
             left=left,
             right=right,
             types=tuple(column.type for column in node.columns),
-            **holding(node.columns),
+            **layout_fields(node.columns),
         )
 
-    def _claim_rows(self, node: lo.ClaimRows, wanted: Wanted) -> ph.Physical:
+    def _plan_claim_rows(self, node: lo.ClaimRows, wanted: Wanted) -> ph.Physical:
         return ph.ClaimedRows(targets=node.targets, **above(self.choose(node.input, wanted), costs.KEY))
 
-    def _recursive(self, node: lo.Recursive, wanted: Wanted) -> ph.Physical:
+    def _plan_recursive(self, node: lo.Recursive, wanted: Wanted) -> ph.Physical:
         base = self.plan(node.base)
         self._working_rows[node.number] = base.rows * RECURSION_ROUNDS
         step = self.plan(node.step)
@@ -187,10 +209,10 @@ class PhysicalPlanner:
             number=node.number,
             all=node.all,
             types=tuple(column.type for column in node.columns),
-            **holding(node.columns),
+            **layout_fields(node.columns),
         )
 
-    def _shared(self, node: lo.Shared, wanted: Wanted) -> ph.Physical:
+    def _plan_shared(self, node: lo.Shared, wanted: Wanted) -> ph.Physical:
         below = self.plan(node.input)
         for column, source in zip(node.columns, node.input.columns, strict=True):
             self._estimator.add_alias(column, source)
@@ -199,11 +221,11 @@ class PhysicalPlanner:
             "startup_cost": below.cost,
             "cost": below.cost + below.rows * costs.ROW,
         }
-        return ph.SharedRows(input=below, number=node.number, **estimates, **holding(node.columns))
+        return ph.SharedRows(input=below, number=node.number, **estimates, **layout_fields(node.columns))
 
-    def _other(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
+    def _plan_leaf(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
         def leaf(rows: float) -> dict[str, Any]:
-            return holding(node.columns) | {"rows": max(1.0, rows), "cost": rows * costs.ROW}
+            return layout_fields(node.columns) | {"rows": max(1.0, rows), "cost": rows * costs.ROW}
 
         match node:
             case lo.VirtualScan():
@@ -247,22 +269,27 @@ def _is_fixed(key: Expr, below: ph.Physical) -> bool:
     return isinstance(key, Col) and key.id in below.fixed
 
 
-def _aggregate(
+def _make_aggregate(
     node: lo.Aggregation, below: ph.Physical, rows: float, ordering: Order | None, penalty: float
 ) -> ph.Physical:
     """Return an aggregation by hashing or, if `ordering` is given, over sorted input."""
-    each = costs.GROUP * (len(node.aggregates) + bool(node.keys)) + costs.of_exprs(
+    cost_per_row = costs.GROUP * (len(node.aggregates) + bool(node.keys)) + costs.of_exprs(
         (*node.keys, *node.aggregates)
     )
-    cost = below.cost + below.rows * each + penalty + (costs.of_spilling(rows) if ordering is None else 0.0)
+    cost = (
+        below.cost
+        + below.rows * cost_per_row
+        + penalty
+        + (costs.of_spilling(rows) if ordering is None else 0.0)
+    )
     keys = [
         (column.id, key.id)
         for column, key in zip(node.columns, node.keys, strict=False)
         if isinstance(key, Col)
     ]
     return ph.HashAggregate(
-        nonnull=frozenset(own for own, source in keys if source in below.nonnull),
-        fixed=frozenset(own for own, source in keys if source in below.fixed),
+        nonnull=frozenset(output_id for output_id, source in keys if source in below.nonnull),
+        fixed=frozenset(output_id for output_id, source in keys if source in below.fixed),
         rows=rows,
         startup_cost=cost if ordering is None else below.startup_cost + (cost - below.startup_cost) / rows,
         cost=cost + rows * costs.ROW,
@@ -271,24 +298,24 @@ def _aggregate(
         keys=node.keys,
         aggregates=node.aggregates,
         ordered=ordering is not None,
-        **holding(node.columns),
+        **layout_fields(node.columns),
     )
 
 
 _PLANNERS: Final[dict[type, Callable[[PhysicalPlanner, Any, Wanted], ph.Physical]]] = {
-    lo.Scan: PhysicalPlanner._scan,
-    lo.Join: PhysicalPlanner._join,
-    lo.Filter: PhysicalPlanner._filter,
+    lo.Scan: PhysicalPlanner._plan_scan,
+    lo.Join: PhysicalPlanner._plan_join,
+    lo.Filter: PhysicalPlanner._plan_filter,
     lo.Barrier: lambda self, node, wanted: self.choose(node.input, wanted),
-    lo.Project: PhysicalPlanner._project,
-    lo.Distinct: PhysicalPlanner._distinct,
-    lo.Aggregation: PhysicalPlanner._aggregation,
-    lo.Window: PhysicalPlanner._window,
+    lo.Project: PhysicalPlanner._plan_project,
+    lo.Distinct: PhysicalPlanner._plan_distinct,
+    lo.Aggregation: PhysicalPlanner._plan_aggregation,
+    lo.Window: PhysicalPlanner._plan_window,
     lo.Sort: lambda self, node, wanted: plan_sort(self._context, self.choose, node, wanted),
     lo.Limit: lambda self, node, wanted: plan_limit(self._context, self.choose, node, wanted),
     lo.Apply: lambda self, node, wanted: plan_apply(self._context, self.choose, node, wanted),
-    lo.SetOp: PhysicalPlanner._set_operation,
-    lo.ClaimRows: PhysicalPlanner._claim_rows,
-    lo.Recursive: PhysicalPlanner._recursive,
-    lo.Shared: PhysicalPlanner._shared,
+    lo.SetOp: PhysicalPlanner._plan_set_operation,
+    lo.ClaimRows: PhysicalPlanner._plan_claim_rows,
+    lo.Recursive: PhysicalPlanner._plan_recursive,
+    lo.Shared: PhysicalPlanner._plan_shared,
 }

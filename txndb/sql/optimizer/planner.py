@@ -62,60 +62,66 @@ class Rewritten(msgspec.Struct, frozen=True):
     as_of: ast.Expr | None = None
     procedure: object = None
     query: Logical | None = None
-    """The plan, if it is that of a query."""
+    """The logical plan if the statement is a query, and otherwise None."""
 
 
-def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
+def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
     """Plan a query or a DML statement. Parameters of undetermined type become text. Raise 42501 if a privilege is
     missing, unless the plan is not meant to be run."""
-    st.required_privileges.with_policies = to_run
-    if st.variables is not None:
-        node = st.variables.prepared(st, node)
+    bind_context.required_privileges.with_policies = to_run
+    if bind_context.variables is not None:
+        node = bind_context.variables.prepared(bind_context, node)
     body = node.body if isinstance(node, ast.Query) else None
     _refuse_nested_as_of(node, body if isinstance(body, ast.Select) else None)
-    st.plan_modifying_cte = partial(_bind_modification, st)
-    bound = _bind_query(st, node) if isinstance(node, ast.Query) else _bind_modification(st, node)
-    read = len(st.changes)
-    check_unreferenced_ctes(QueryBinder(st))
+    bind_context.plan_modifying_cte = partial(_bind_modification, bind_context)
+    bound = (
+        _bind_query(bind_context, node)
+        if isinstance(node, ast.Query)
+        else _bind_modification(bind_context, node)
+    )
+    changes_read = len(bind_context.changes)
+    check_unreferenced_ctes(QueryBinder(bind_context))
     if to_run:
-        st.required_privileges.check_all()
-    changes = [(change.number, change.plan) for change in st.changes]
-    context = PlanContext(st.info, st.context, locking=bound.locks or bool(changes))
-    choose = partial(_choose, bound, changes, st.outer_count)
+        bind_context.required_privileges.check_all()
+    changes = [(change.number, change.plan) for change in bind_context.changes]
+    context = PlanContext(bind_context.info, bind_context.context, locking=bound.locks or bool(changes))
+    choose = partial(_choose_operators, bound, changes, bind_context.outer_count)
     plan = Plan(
         **choose(context), output=bound.output, kind=bound.kind, as_of=bound.as_of, procedure=bound.procedure
     )
-    if st.all_typed and None in st.param_types:
-        number = st.param_types.index(None) + 1
+    if bind_context.all_typed and None in bind_context.param_types:
+        number = bind_context.param_types.index(None) + 1
         raise sql_error(
             SqlState.INDETERMINATE_DATATYPE, f"could not determine data type of parameter ${number}"
         )
-    types = tuple(t if t is not None else TEXT for t in st.param_types)
+    types = tuple(type_ if type_ is not None else TEXT for type_ in bind_context.param_types)
     roots = (plan.root, *(change for _, change in plan.changes))
     if isinstance(plan.root, InsertPlan) and has_side_effects(plan.root.returning or ()):
-        st.calls = st.may_write = True  # RETURNING currval() must run between two rows' defaults
+        bind_context.calls = bind_context.may_write = (
+            True  # RETURNING currval() must run between two rows' defaults
+        )
     plan = msgspec.structs.replace(
         plan,
         locks=context.locking,
-        changes_read=read,
-        change_names={change.number: change.table.name for change in st.changes},
-        from_items=tuple(st.from_items),
-        calls=st.calls or (bool(changes) and _must_see_writes(roots)),
-        may_write=st.may_write,
-        has_effects=st.has_effects,
-        needs_own_transaction=st.needs_own_transaction,
-        relations=tuple(st.relations),
-        scanned_tables=None if st.shares_snapshot else frozenset(st.scanned_tables),
-        rechecks_rows=bool(st.wait_policies)
+        changes_read=changes_read,
+        change_names={change.number: change.table.name for change in bind_context.changes},
+        from_items=tuple(bind_context.from_items),
+        calls=bind_context.calls or (bool(changes) and _must_see_writes(roots)),
+        may_write=bind_context.may_write,
+        has_effects=bind_context.has_effects,
+        needs_own_transaction=bind_context.needs_own_transaction,
+        relations=tuple(bind_context.relations),
+        scanned_tables=None if bind_context.shares_snapshot else frozenset(bind_context.scanned_tables),
+        rechecks_rows=bool(bind_context.wait_policies)
         or any(isinstance(root, UpdatePlan | DeletePlan) for root in roots),
-        skips_locked="SKIP LOCKED" in st.wait_policies,
+        skips_locked="SKIP LOCKED" in bind_context.wait_policies,
         param_types=types,
-        outer_count=st.outer_count,
+        outer_count=bind_context.outer_count,
         wants_constants=any(map(_wants_constants, roots)),
     )
     if not context.has_choices:
         return plan
-    choices = PlanChoices(lambda other: msgspec.structs.replace(plan, **choose(other)), context)
+    choices = PlanChoices(lambda new_context: msgspec.structs.replace(plan, **choose(new_context)), context)
     return msgspec.structs.replace(plan, choices=choices)
 
 
@@ -133,7 +139,7 @@ def _must_see_writes(roots: tuple[Root, ...]) -> bool:
     return len(set(table_ids)) < len(table_ids)
 
 
-def _choose(
+def _choose_operators(
     main: Rewritten, changes: list[tuple[int, Rewritten]], outer_count: int, context: PlanContext
 ) -> dict[str, Any]:
     """Return the fields of a plan that depend on estimates."""
@@ -147,7 +153,7 @@ def _choose(
     return {
         "root": root,
         "why_rows": why_rows,
-        "changes": tuple((number, one.root(planner)) for number, one in changes),
+        "changes": tuple((number, change.root(planner)) for number, change in changes),
         "widths": context.estimator.widths,
     }
 
@@ -163,8 +169,8 @@ def _wants_constants(node: Root) -> bool:
     return any(map(_wants_constants, node.inputs()))
 
 
-def _bind_modification(st: BindContext, node: ast.Statement) -> Rewritten:
-    binder = DmlBinder(st)
+def _bind_modification(bind_context: BindContext, node: ast.Statement) -> Rewritten:
+    binder = DmlBinder(bind_context)
     match node:
         case ast.Insert():
             bound = binder.insert(node)
@@ -175,14 +181,16 @@ def _bind_modification(st: BindContext, node: ast.Statement) -> Rewritten:
         case ast.Merge():
             bound = bind_merge(binder, node)
         case CallProcedure():
-            return _bind_call(st, node)
+            return _bind_call(bind_context, node)
         case _:
             raise FeatureNotSupportedError(f"{type(node).__name__} cannot be planned", position=node.pos)
-    return _rewrite_dml(st, with_privilege_checks(binder, bound))
+    return _rewrite_dml(bind_context, with_privilege_checks(binder, bound))
 
 
-def _bind_call(st: BindContext, node: CallProcedure) -> Rewritten:
-    call = bind_routine(ExprBinder(st, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True)
+def _bind_call(bind_context: BindContext, node: CallProcedure) -> Rewritten:
+    call = bind_routine(
+        ExprBinder(bind_context, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True
+    )
     assert isinstance(call, Call)
     root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
     output = tuple(OutputColumn(*field) for field in call.type.fields)
@@ -206,23 +214,23 @@ def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
             _refuse_nested_as_of(item, top)
 
 
-def _bind_query(st: BindContext, node: ast.Query) -> Rewritten:
+def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:
     if isinstance(node.body, ast.Select) and len(node.body.targets) > TARGETS_MAX:
         raise too_many_targets()
-    logical, names = QueryBinder(st).bind_query(node, Scope())
+    logical, names = QueryBinder(bind_context).bind_query(node, Scope())
     columns = logical.columns
     if len(columns) > TARGETS_MAX:
         raise too_many_targets()
-    logical = rewrite(logical, st.info.planner_settings.disabled_rules)
-    locks = bool(st.wait_policies)
+    logical = rewrite(logical, bind_context.info.planner_settings.disabled_rules)
+    locks = bool(bind_context.wait_policies)
     as_of = node.body.as_of if isinstance(node.body, ast.Select) else None
-    output = output_columns(st, names, columns)
+    output = output_columns(bind_context, names, columns)
     return Rewritten(
         lambda planner: compact(planner.choose(logical, ALL_ROWS), columns),
-        output,
-        "SELECT",
-        locks,
-        as_of,
+        output=output,
+        kind="SELECT",
+        locks=locks,
+        as_of=as_of,
         query=logical,
     )
 
@@ -232,23 +240,27 @@ def too_many_targets() -> SqlError:
     return sql_error(SqlState.TOO_MANY_COLUMNS, f"target lists can have at most {TARGETS_MAX} entries")
 
 
-def output_columns(st: BindContext, names: list[str], exprs: tuple[Expr, ...]) -> tuple[OutputColumn, ...]:
+def output_columns(
+    bind_context: BindContext, names: list[str], exprs: tuple[Expr, ...]
+) -> tuple[OutputColumn, ...]:
     """Describe the columns of a result."""
-    made = []
+    columns = []
     for name, expr in zip(names, exprs, strict=True):
-        table_id, number = st.origins.get(expr.id, (0, 0)) if isinstance(expr, Col) else (0, 0)
-        domain_id = st.domains.get(expr.id, 0) if isinstance(expr, Col) else 0
-        made.append(OutputColumn(name, expr.type, table_id, number, domain_id))
-    return tuple(made)
+        table_id, number = bind_context.origins.get(expr.id, (0, 0)) if isinstance(expr, Col) else (0, 0)
+        domain_id = bind_context.domains.get(expr.id, 0) if isinstance(expr, Col) else 0
+        columns.append(OutputColumn(name, expr.type, table_id, number, domain_id))
+    return tuple(columns)
 
 
-def _rewrite_dml(st: BindContext, bound: BoundDml) -> Rewritten:
+def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
     rows = bound.input if bound.kind == "INSERT" else _without_unread_subqueries(bound)
-    logical = rewrite(rows, st.info.planner_settings.disabled_rules)
+    logical = rewrite(rows, bind_context.info.planner_settings.disabled_rules)
     if bound.kind != "INSERT":
         logical = transform_up(logical, partial(_with_whole_rows, bound.columns))
-    inheritance = bind_child_tables(st, bound) if is_append_rel(bound.table) else None
-    output = None if bound.returning is None else output_columns(st, list(bound.names), bound.returning)
+    inheritance = bind_child_tables(bind_context, bound) if is_append_rel(bound.table) else None
+    output = (
+        None if bound.returning is None else output_columns(bind_context, list(bound.names), bound.returning)
+    )
     return Rewritten(
         partial(_dml_root, bound, logical, rows.columns, inheritance), output, bound.kind, locks=True
     )
@@ -256,20 +268,20 @@ def _rewrite_dml(st: BindContext, bound: BoundDml) -> Rewritten:
 
 def _without_unread_subqueries(bound: BoundDml) -> Logical:
     """Drop the results of the subqueries of WHERE from the input, so that rules may turn those into joins."""
-    tests = {
-        one.columns[-1].id
-        for one in walk_plan(bound.input)
-        if isinstance(one, Apply) and one.kind in ("exists", "set")
+    result_ids = {
+        node.columns[-1].id
+        for node in walk_plan(bound.input)
+        if isinstance(node, Apply) and node.kind in ("exists", "set")
     }
-    if not tests:
+    if not result_ids:
         return bound.input
     pairs = (*bound.assignments, *bound.views, *(pair for action in bound.actions for pair in action.values))
     exprs = (
         *(expr for _, expr in pairs),
         *(bound.returning or ()),
-        *(c for a in bound.actions for c in a.conditions),
+        *(condition for action in bound.actions for condition in action.conditions),
     )
-    unread = tests.difference(*map(columns_of, exprs))
+    unread = result_ids.difference(*map(columns_of, exprs))
     return project(bound.input, [column for column in bound.input.columns if column.id not in unread])
 
 
@@ -290,7 +302,7 @@ def _dml_root(
     planner: PhysicalPlanner,
 ) -> Root:
     physical = planner.choose(logical, ALL_ROWS)
-    layout = {col.id: c.position for c, col in zip(bound.table.columns, bound.columns, strict=True)}
+    layout = {col.id: column.position for column, col in zip(bound.table.columns, bound.columns, strict=True)}
     shared: dict[str, Any] = {
         "table": bound.table,
         "layout": layout,
@@ -300,7 +312,7 @@ def _dml_root(
     checks: dict[str, Any] = {"checks": bound.checks, "generated": bound.generated, "views": bound.views}
     if bound.kind == "INSERT":
         return InsertPlan(
-            source=compact(physical, columns), conflict=_conflict(bound, layout), **shared, **checks
+            source=compact(physical, columns), conflict=_conflict_clause(bound, layout), **shared, **checks
         )
     width = bound.table.next_position
     is_in_place = physical.width >= width and all(
@@ -323,19 +335,19 @@ def _target_first(below: Physical, columns: tuple[Col, ...], layout: dict[int, i
     return ProjectRows(exprs=tuple(exprs), **above(below, layout=slots, width=len(exprs)))
 
 
-def _conflict(bound: BoundDml, layout: dict[int, int]) -> ConflictClause | None:
+def _conflict_clause(bound: BoundDml, layout: dict[int, int]) -> ConflictClause | None:
     conflict = bound.conflict
     if conflict is None:
         return None
-    both = dict(layout)
+    combined_layout = dict(layout)
     table: TableDesc = bound.table
     for column, col in zip(table.columns, conflict.excluded, strict=False):
-        both[col.id] = table.next_position + column.position
+        combined_layout[col.id] = table.next_position + column.position
     return ConflictClause(
         conflict.arbiters,
         conflict.update,
         conflict.assignments,
         conflict.condition,
-        both,
+        combined_layout,
         conflict.was_updated_id,
     )

@@ -22,12 +22,12 @@ def by_position(scan: lo.Scan) -> dict[int, Col]:
 
 def constant_columns(conditions: Iterable[Expr]) -> dict[int, Expr]:
     """Return the columns that the conditions equate with a value that is the same for all rows, and that value."""
-    found = {}
+    constants = {}
     for sides in filter(None, map(equal_sides, conjuncts(*conditions))):
         for side, value in (sides, sides[::-1]):
             if (column := as_column(side)) is not None and not columns_of(value):
-                found[column.id] = value
-    return found
+                constants[column.id] = value
+    return constants
 
 
 def unique_keys(scan: lo.Scan) -> list[set[int]]:
@@ -47,11 +47,11 @@ def is_unique(node: lo.Logical, ids: Collection[int]) -> bool:
     """Whether at most one row has any given values, none of them NULL, in these columns."""
     match node:
         case lo.Scan():
-            known = {*ids, *constant_columns(node.filters)}
-            return any(key <= known for key in unique_keys(node))
+            fixed_ids = {*ids, *constant_columns(node.filters)}
+            return any(key <= fixed_ids for key in unique_keys(node))
         case lo.Project():
-            made = node.definitions()
-            below = (as_column(made[i]) for i in ids if i in made)
+            definitions = node.definitions()
+            below = (as_column(definitions[column_id]) for column_id in ids if column_id in definitions)
             return is_unique(node.input, {column.id for column in below if column is not None})
         case lo.Aggregation():
             return all(column.id in ids for column in node.columns[: len(node.keys)])
@@ -93,4 +93,7 @@ def has_own_order(node: lo.Logical) -> bool:
 
 def has_locks(node: lo.Logical) -> bool:
     """Whether the plan locks rows, as a locking clause and the target of DML do."""
-    return any(isinstance(one, lo.Scan) and bool(one.lock or one.wait_policy) for one in lo.walk_plan(node))
+    return any(
+        isinstance(operator, lo.Scan) and bool(operator.lock or operator.wait_policy)
+        for operator in lo.walk_plan(node)
+    )

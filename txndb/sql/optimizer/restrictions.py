@@ -54,54 +54,62 @@ class RestrictionFinder:
     """Finds the restrictions on some columns. Any other column counts as a value. `indexed` pairs the hidden columns
     of indexes with their expressions."""
 
-    def __init__(self, own: Collection[int], indexed: Sequence[tuple[Col, Expr]] = ()) -> None:
-        self._own = own
+    def __init__(self, column_ids: Collection[int], indexed: Sequence[tuple[Col, Expr]] = ()) -> None:
+        self._column_ids = column_ids
         self._indexed = indexed
 
     def column(self, expr: Expr) -> Col | None:
-        """Return the column whose keys compare as the expression does. Of equal index expressions the first counts."""
+        """Return the column whose keys compare as the expression does. If several indexes match, use the first."""
         stripped = strip_widening(expr)
         if isinstance(stripped, Col):
-            return stripped if stripped.id in self._own else None
-        return next((column for column, known in self._indexed if known in (expr, stripped)), None)
+            return stripped if stripped.id in self._column_ids else None
+        return next((column for column, index_expr in self._indexed if index_expr in (expr, stripped)), None)
 
     def all(self, conditions: Iterable[Expr]) -> list[Restriction]:
         """Return the restrictions that follow from the conditions."""
-        return [found for condition in conditions for found in self._of(condition)]
+        return [restriction for condition in conditions for restriction in self._from_condition(condition)]
 
     def of_branch(self, branch: Expr) -> list[Restriction]:
         """Return the restrictions of one branch of an OR. Their values are computed before the scan, so they must not
         fail if a term guards them, as in `$1 <> 0 AND a = 10 / $1`."""
         terms = conjuncts(branch)
-        found = self.all(terms)
+        restrictions = self.all(terms)
         if any(map(self._is_value, terms)):
-            return [one for one in found if all(map(is_leakproof, one.values))]
-        return found
+            return [restriction for restriction in restrictions if all(map(is_leakproof, restriction.values))]
+        return restrictions
 
     def _is_value(self, expr: Expr) -> bool:
-        return not any(i in self._own for i in columns_of(expr)) and not is_volatile(expr)
+        return not any(column_id in self._column_ids for column_id in columns_of(expr)) and not is_volatile(
+            expr
+        )
 
-    def _compared(self, side: Expr, values: Iterable[Expr]) -> Col | None:
+    def _compared_column(self, side: Expr, values: Iterable[Expr]) -> Col | None:
         column = self.column(side)
-        if column is None or not all(sorts_alike(column.type, v.type) and self._is_value(v) for v in values):
+        if column is None or not all(
+            sorts_alike(column.type, value.type) and self._is_value(value) for value in values
+        ):
             return None
         return column
 
-    def _of(self, condition: Expr) -> Iterator[Restriction]:
+    def _from_condition(self, condition: Expr) -> Iterator[Restriction]:
         match condition:
             case Call(operator=True, args=(left, right)) if condition.name in COMMUTED:
-                yield from self._comparison(left, condition.name, right, condition) or self._comparison(
-                    right, COMMUTED[condition.name], left, condition
-                )
+                yield from self._from_comparison(
+                    left, condition.name, right, condition
+                ) or self._from_comparison(right, COMMUTED[condition.name], left, condition)
             case Call(name="~~" | "^@" | "starts_with", args=(side, value)) if (
                 side.type.oid in TEXT_OIDS and not side.type.ordering
             ):
-                if (column := self._compared(side, (value,))) and not isinstance(condition.fn, RoutineCall):
+                if (column := self._compared_column(side, (value,))) and not isinstance(
+                    condition.fn, RoutineCall
+                ):
                     yield from _prefix_range(column, value, condition)
-            case InList() if column := self._compared(condition.arg, condition.items):
+            case InList() if column := self._compared_column(condition.arg, condition.items):
                 yield Restriction(column, "list", condition.items, condition)
             case Quantified(name="=", all=False, array=array) if self._is_value(array):
-                if column := self._compared(condition.left, (Const(element_of(array.type) or TEXT, None),)):
+                if column := self._compared_column(
+                    condition.left, (Const(element_of(array.type) or TEXT, None),)
+                ):
                     yield Restriction(column, "array", (array,), condition)
             case IsTest(test="NULL") if (
                 column := self.column(condition.arg)
@@ -111,12 +119,12 @@ class RestrictionFinder:
                 else:
                     yield Restriction(column, "null", (), condition)
             case Or():
-                yield from self._lists(condition)
-                yield from self._row_comparison(condition)
+                yield from self._from_or_list(condition)
+                yield from self._from_row_comparison(condition)
             case _:
-                yield from self._boolean(condition)
+                yield from self._from_boolean(condition)
 
-    def _comparison(self, side: Expr, operator: str, value: Expr, source: Expr) -> list[Restriction]:
+    def _from_comparison(self, side: Expr, operator: str, value: Expr, source: Expr) -> list[Restriction]:
         kind = _BOUNDS[operator]
         column = self.column(side)
         if column is None or not self._is_value(value):
@@ -133,7 +141,7 @@ class RestrictionFinder:
             for end in ends
         ]
 
-    def _boolean(self, condition: Expr) -> Iterator[Restriction]:
+    def _from_boolean(self, condition: Expr) -> Iterator[Restriction]:
         tested = condition
         value = True
         if isinstance(condition, Not):
@@ -145,36 +153,48 @@ class RestrictionFinder:
         if column := self.column(tested):
             yield Restriction(column, "equal", (Const(BOOL, value),), condition)
 
-    def _lists(self, condition: Or) -> Iterator[Restriction]:
+    def _from_or_list(self, condition: Or) -> Iterator[Restriction]:
         """`a = 1 OR (a = 2 AND …)` restricts `a` to a list."""
         lists: dict[Col, list[Restriction]] | None = None
         exact = True
         for arg in condition.args:
             terms = conjuncts(arg)
-            found = {one.column: one for one in self.of_branch(arg) if one.kind in ("equal", "list")}
-            exact = exact and len(terms) == 1 and all(one.exact for one in found.values())
-            lists = {column: [] for column in found} if lists is None else lists
-            lists = {column: members for column, members in lists.items() if column in found}
+            by_column = {
+                restriction.column: restriction
+                for restriction in self.of_branch(arg)
+                if restriction.kind in ("equal", "list")
+            }
+            exact = exact and len(terms) == 1 and all(restriction.exact for restriction in by_column.values())
+            lists = {column: [] for column in by_column} if lists is None else lists
+            lists = {column: alternatives for column, alternatives in lists.items() if column in by_column}
             if not lists:
                 return
-            for column, members in lists.items():
-                members.append(found[column])
-        for column, members in (lists or {}).items():
+            for column, alternatives in lists.items():
+                alternatives.append(by_column[column])
+        for column, alternatives in (lists or {}).items():
             yield Restriction(
-                column, "list", tuple(v for one in members for v in one.values), condition, exact
+                column,
+                "list",
+                tuple(value for restriction in alternatives for value in restriction.values),
+                condition,
+                exact=exact,
             )
 
-    def _row_comparison(self, condition: Or) -> Iterator[Restriction]:
+    def _from_row_comparison(self, condition: Or) -> Iterator[Restriction]:
         """Recognize `a < x OR (a = x AND b < y)`, which is also how `(a, b) < (x, y)` is bound."""
         if len(condition.args) != 2 or not isinstance(condition.args[1], And):
             return
         first = self.all(condition.args[:1])
         terms = conjuncts(condition.args[1])
-        tie = self.all(terms[:1])
-        if len(first) != 1 or len(tie) != 1 or not (first[0].exact and first[0].kind in ("low", "high")):
+        equalities = self.all(terms[:1])
+        if (
+            len(first) != 1
+            or len(equalities) != 1
+            or not (first[0].exact and first[0].kind in ("low", "high"))
+        ):
             return
         (bound,) = first
-        (equal,) = tie
+        (equal,) = equalities
         if equal.kind != "equal" or equal.column != bound.column or is_open(bound):
             return
         values = bound.values
@@ -184,10 +204,14 @@ class RestrictionFinder:
             less = lt if key is None else lambda a, b: key(a) < key(b)
             values = (MinMax(values[0].type, (*values, *equal.values), bound.kind == "high", less),)
         elif not bound.inclusive:
-            rest = (one for one in self.all(terms[1:]) if one.kind == bound.kind and _is_plain(one))
-            if (more := next(rest, None)) is not None:
-                values = (*values, *more.values)
-                following = (more.column, *more.following)
+            rest = (
+                restriction
+                for restriction in self.all(terms[1:])
+                if restriction.kind == bound.kind and _extends_row_bound(restriction)
+            )
+            if (next_bound := next(rest, None)) is not None:
+                values = (*values, *next_bound.values)
+                following = (next_bound.column, *next_bound.following)
         yield Restriction(bound.column, bound.kind, values, condition, exact=False, following=following)
 
 
@@ -196,7 +220,7 @@ def is_open(bound: Restriction) -> bool:
     return isinstance(bound.values[0], Const) and bound.values[0].value is OPEN_BOUND
 
 
-def _is_plain(bound: Restriction) -> bool:
+def _extends_row_bound(bound: Restriction) -> bool:
     return not is_open(bound) and (bound.exact or isinstance(bound.source, Or))
 
 

@@ -77,23 +77,29 @@ class BoundBody(NamedTuple):
     given: Variables
 
 
-def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> DeclaredType:
+def declared_type(bind_context: BindContext, node: ast.TypeName | TypeOfColumn) -> DeclaredType:
     """The type that a declaration names."""
     if isinstance(node, ast.TypeName):
-        domain = find_domain(st, node)
-        return DeclaredType(resolve_type_name(st, node), domain.id if domain is not None else 0)
+        domain = find_domain(bind_context, node)
+        return DeclaredType(resolve_type_name(bind_context, node), domain.id if domain is not None else 0)
     *table, name = node.parts
     if not table:
         raise sql_error(SqlState.SYNTAX_ERROR, f'invalid type name "{name}%TYPE"', position=node.pos)
-    stored = find_stored_type(CatalogContext(st.catalog, st.info), table)
-    owner = stored if stored is not None and stored.composite else st.find_relation(ast.Name(tuple(table)))
+    stored = find_stored_type(CatalogContext(bind_context.catalog, bind_context.info), table)
+    owner = (
+        stored
+        if stored is not None and stored.composite
+        else bind_context.find_relation(ast.Name(tuple(table)))
+    )
     if isinstance(owner, SequenceDesc):
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'relation "{owner.name}" does not have a composite type')
     if isinstance(owner, VirtualTable):
-        rows = row_type((type_by_oid(c.type_oid), c.name) for c in owner.columns if not c.hidden)
+        rows = row_type(
+            (type_by_oid(column.type_oid), column.name) for column in owner.columns if not column.hidden
+        )
     else:
         rows = row_type_of(owner)
-    return _of_field(st, rows, name) if name else DeclaredType(rows)
+    return _field_type(bind_context, rows, name) if name else DeclaredType(rows)
 
 
 def declared_fields(catalog: Catalog, rows: SqlType) -> list[DeclaredType]:
@@ -101,21 +107,25 @@ def declared_fields(catalog: Catalog, rows: SqlType) -> list[DeclaredType]:
     if rows.category != "C":
         return [DeclaredType(type_) for _, type_ in rows.fields]
     return [
-        DeclaredType(type_by_oid(c.type_oid).with_typmod(c.typmod).with_collation(c.collation), c.domain_id)
-        for c in attributes_of(catalog, rows.oid)
+        DeclaredType(
+            type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(column.collation),
+            column.domain_id,
+        )
+        for column in attributes_of(catalog, rows.oid)
     ]
 
 
-def _of_field(st: BindContext, rows: SqlType, name: str) -> DeclaredType:
-    return declared_fields(st.catalog, rows)[place_of_field(st, rows, name, 0)[0]]
+def _field_type(bind_context: BindContext, rows: SqlType, name: str) -> DeclaredType:
+    return declared_fields(bind_context.catalog, rows)[place_of_field(bind_context, rows, name, 0)[0]]
 
 
 def bind_body(
-    st: BindContext, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
+    bind_context: BindContext, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
 ) -> BoundBody:
     """Bind a body for the types of one call. The result type of a trigger function is the row type of its table."""
     declared = [
-        DeclaredType(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)
+        DeclaredType(type_, argument.domain_id)
+        for type_, argument in zip(call.types, function.arguments, strict=True)
     ]
     if function.language == "sql":
         inputs = function.inputs
@@ -124,8 +134,15 @@ def bind_body(
         if function.sql_body is None:
             code = [pl.Sql(node, text[node.pos - 1 : node.end], slots) for node in parse(text)]
         else:
-            code = [pl.Sql(node, deparse(node), slots) for node in restore(st.catalog, function.sql_body)]
-        declared = [d for d, a in zip(declared, function.arguments, strict=True) if a.mode in "ibv"]
+            code = [
+                pl.Sql(node, deparse(node), slots)
+                for node in restore(bind_context.catalog, function.sql_body)
+            ]
+        declared = [
+            input_type
+            for input_type, argument in zip(declared, function.arguments, strict=True)
+            if argument.mode in "ibv"
+        ]
         return BoundBody(code, declared, Variables(slots, len(inputs)))
     names = [argument.name for argument in function.arguments]
     slots = argument_slots(function.name, function.arguments) | {
@@ -138,24 +155,27 @@ def bind_body(
     has_value = not function.outputs and function.result.type_oid != VOID.oid
     routine = parse_body(function.body, names, slots, Returns(function.returns_set, has_value))
     for variable in routine.variables[len(names) :]:
-        declared.append(_variable_type(st, variable, declared, call.collation))
+        declared.append(_variable_type(bind_context, variable, declared, call.collation))
     return BoundBody(routine, declared, Variables(slots, len(function.arguments), routine.conflict))
 
 
 def _variable_type(
-    st: BindContext, variable: pl.Variable, earlier: Sequence[DeclaredType], inherited: Collation | None
+    bind_context: BindContext,
+    variable: pl.Variable,
+    earlier: Sequence[DeclaredType],
+    inherited: Collation | None,
 ) -> DeclaredType:
     """Return a local variable's type. Its collation comes from its COLLATE clause, from %TYPE, or from the call."""
     assert variable.type is not None
     if variable.like is None:
-        declared = declared_type(st, variable.type)
+        declared = declared_type(bind_context, variable.type)
     elif variable.type.parts:
-        declared = _of_field(st, earlier[variable.like].type, variable.type.parts[0])
+        declared = _field_type(bind_context, earlier[variable.like].type, variable.type.parts[0])
     else:
         declared = earlier[variable.like]
     collation = inherited if isinstance(variable.type, ast.TypeName) else None
     if variable.collation is not None:
-        collation = find_collation(st, variable.collation)
+        collation = find_collation(bind_context, variable.collation)
         if not declared.type.is_collatable:
             message = f"collations are not supported by type {declared.type}"
             raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=variable.collation.pos)
@@ -195,7 +215,7 @@ def located_in(body: Body) -> Iterator[None]:
         raise
 
 
-def bind_when(st: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr) -> Expr:
+def bind_when(bind_context: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr) -> Expr:
     """Bind a trigger's WHEN condition. Its column ids are positions in NEW followed by OLD."""
     fields = as_fields(column for column in table.columns if not column.hidden)
     scope = Scope()
@@ -203,18 +223,22 @@ def bind_when(st: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr)
         columns = [Col(type_, at, name) for at, (name, type_) in enumerate(fields, first)]
         scope.add_table(side, [column.name for column in columns], columns)
         name_stored_columns(scope.listed(side), table, side, 0)
-    return ExprBinder(st, scope, no_rows, clause="trigger WHEN conditions").bind_condition(condition, "WHEN")
+    return ExprBinder(bind_context, scope, no_rows, clause="trigger WHEN conditions").bind_condition(
+        condition, "WHEN"
+    )
 
 
 def declared_call(function: FunctionDesc) -> RoutineCall:
     """Return a call with exactly the types that the function declares."""
     return RoutineCall(
-        function.id, tuple(type_by_oid(a.type_oid) for a in function.arguments), result_type(function)
+        function.id,
+        tuple(type_by_oid(argument.type_oid) for argument in function.arguments),
+        result_type(function),
     )
 
 
 def plan_sql_body(
-    st: BindContext, function: FunctionDesc, statements: Sequence[ast.Statement]
+    bind_context: BindContext, function: FunctionDesc, statements: Sequence[ast.Statement]
 ) -> list[SqlType] | None:
     """Plan the statements of an SQL function, to check them. Return the last one's column types."""
     types: list[SqlType | None] = [type_by_oid(argument.type_oid) for argument in function.inputs]
@@ -222,9 +246,11 @@ def plan_sql_body(
     for statement in statements:
         output = None
         if isinstance(statement, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
-            own = st.with_parameters(list(types))
-            own.variables = Variables(argument_slots(function.name, function.inputs), len(types))
-            output = plan_statement(own, statement, to_run=False).output
+            statement_context = bind_context.with_parameters(list(types))
+            statement_context.variables = Variables(
+                argument_slots(function.name, function.inputs), len(types)
+            )
+            output = plan_statement(statement_context, statement, to_run=False).output
         elif function.sql_body_kind:
             raise FeatureNotSupportedError("only queries and DML are supported in an unquoted function body")
     return None if output is None else [column.type for column in output]

@@ -35,7 +35,12 @@ def as_order(context: PlanContext, items: Sequence[lo.SortItem], rows: ph.Physic
 
 def common_prefix(a: Order, b: Order) -> Order:
     """Return the leading keys that two orders share."""
-    return a[: next((at for at, (x, y) in enumerate(zip(a, b, strict=False)) if x != y), min(len(a), len(b)))]
+    return a[
+        : next(
+            (at for at, (key_a, key_b) in enumerate(zip(a, b, strict=False)) if key_a != key_b),
+            min(len(a), len(b)),
+        )
+    ]
 
 
 def sort_costs(
@@ -63,7 +68,7 @@ def cost_with_sort(context: PlanContext, plan: ph.Physical, wanted: Wanted) -> f
 def sort_rows(
     context: PlanContext, below: ph.Physical, items: Sequence[lo.SortItem], fraction: float = 1.0
 ) -> ph.Physical:
-    """Sort rows by the items, unless `below.ordering`, which is a leading part of them, has them all."""
+    """Add a sort by `items`, unless the input is fully sorted. `below.ordering` must be a prefix of `items`."""
     if len(below.ordering) == len(items):
         return below
     presorted = () if context.penalty("incremental_sort") else below.ordering
@@ -73,30 +78,30 @@ def sort_rows(
 
 
 def plan_sort(context: PlanContext, choose: Chooser, node: lo.Sort, wanted: Wanted) -> ph.Physical:
-    """Choose between sorting the cheapest plan, and a plan that has the order or begins it."""
+    """Choose between sorting the cheapest plan and using a plan that provides the order, or a prefix of it."""
     cheapest = choose(node.input, ALL_ROWS)
     best = sort_rows(context, cheapest, node.items, wanted.fraction)
     if order := as_order(context, node.items, cheapest):
         below = choose(node.input, Wanted(order, wanted.fraction))
-        other = sort_rows(context, below, node.items, wanted.fraction)
+        presorted_plan = sort_rows(context, below, node.items, wanted.fraction)
         if (
             not below.ordering
             and wanted.fraction < 1.0
             and (children := _ordered_children(below, len(node.items)))
         ):
             cost = sum(Wanted((), wanted.fraction * len(children)).cost_of(child) for child in children)
-            other = replace(other, startup_cost=cost, cost=cost)
+            presorted_plan = replace(presorted_plan, startup_cost=cost, cost=cost)
         context.has_choices |= bool(below.ordering) and below.rows > 1
-        best = other if wanted.cost_of(other) <= wanted.cost_of(best) else best
+        best = presorted_plan if wanted.cost_of(presorted_plan) <= wanted.cost_of(best) else best
     return replace(best, ordering=common_prefix(order, wanted.order))
 
 
-def _ordered_children(below: ph.Physical, keys: int) -> Sequence[ph.Physical]:
+def _ordered_children(below: ph.Physical, key_count: int) -> Sequence[ph.Physical]:
     """Return the children of an Append if each of them has all of the order that was asked for."""
     if isinstance(below, ph.ProjectRows):
-        return _ordered_children(below.input, keys)
+        return _ordered_children(below.input, key_count)
     is_ordered = isinstance(below, ph.AppendRows) and all(
-        len(child.ordering) == keys for child in below.child_plans
+        len(child.ordering) == key_count for child in below.child_plans
     )
     return below.inputs() if is_ordered else ()
 

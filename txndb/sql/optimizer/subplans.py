@@ -21,15 +21,17 @@ from txndb.sql.types.core import INT8
 
 def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wanted) -> ph.Physical:
     """Plan a subquery that runs for each row of the input, or once if it is not correlated."""
-    own = ids_of(node.input)
-    known = next((at for at, (column, _) in enumerate(wanted.order) if column not in own), len(wanted.order))
-    below = choose(node.input, Wanted(wanted.order[:known], wanted.fraction))
+    input_ids = ids_of(node.input)
+    prefix_length = next(
+        (at for at, (column, _) in enumerate(wanted.order) if column not in input_ids), len(wanted.order)
+    )
+    below = choose(node.input, Wanted(wanted.order[:prefix_length], wanted.fraction))
     subplan = choose(node.subplan, ALL_ROWS)
     if node.kind == "exists":
-        first = Wanted((), 1.0 / subplan.rows)
-        subplan = push_limit(choose(node.subplan, first), (Const(INT8, 1),))
-        subplan = replace(subplan, cost=first.cost_of(subplan))
-    made = node.columns[len(node.input.columns) :]
+        first_row = Wanted((), 1.0 / subplan.rows)
+        subplan = push_limit(choose(node.subplan, first_row), (Const(INT8, 1),))
+        subplan = replace(subplan, cost=first_row.cost_of(subplan))
+    result_columns = node.columns[len(node.input.columns) :]
     is_lateral = node.kind.startswith("lateral")
     rows = below.rows * (subplan.rows if is_lateral else 1.0)
     if not context.penalty("nestloop") and (join := _as_lookup_join(node, below, subplan)) is not None:
@@ -38,16 +40,18 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
     subplan = compact(subplan, node.subplan.columns)
     keyed = _hashed_subplan(choose, node, subplan) if node.kind in ("exists", "set") and node.outer else None
     runs = context.estimator.groups([column for column, _ in node.outer], below.rows)
-    work = runs * (subplan.cost + costs.SUBPLAN)
+    subplan_cost = runs * (subplan.cost + costs.SUBPLAN)
     if keyed is not None:
-        work = min(work, keyed.subplan.cost + below.rows * costs.HASH_PROBE)
-    changed: dict[str, Any] = {
-        "layout": below.layout | {column.id: below.width + at for at, column in enumerate(made)},
-        "width": below.width + len(made),
-        "nonnull": below.nonnull | {made[0].id} if node.kind in ("exists", "array", "set") else below.nonnull,
+        subplan_cost = min(subplan_cost, keyed.subplan.cost + below.rows * costs.HASH_PROBE)
+    overrides: dict[str, Any] = {
+        "layout": below.layout | {column.id: below.width + at for at, column in enumerate(result_columns)},
+        "width": below.width + len(result_columns),
+        "nonnull": below.nonnull | {result_columns[0].id}
+        if node.kind in ("exists", "array", "set")
+        else below.nonnull,
         "rows": rows,
-        "startup_cost": below.startup_cost + (0.0 if node.outer else work),
-        "cost": below.cost + work + rows * costs.ROW,
+        "startup_cost": below.startup_cost + (0.0 if node.outer else subplan_cost),
+        "cost": below.cost + subplan_cost + rows * costs.ROW,
     }
     return ph.ApplyRows(
         subplan=subplan,
@@ -57,7 +61,7 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
         reruns=bool(node.outer) and lo.is_volatile_plan(node.subplan),
         first=node.param if node.first else None,
         keyed=keyed,
-        **above(below, **changed),
+        **above(below, **overrides),
     )
 
 
@@ -81,9 +85,9 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         or not scan.limit
     ):
         return None
-    ties = Correlation(node)
-    if any(map(ties.is_correlated, (*scan.filters, *scan.limit))) or not any(
-        map(ties.is_correlated, scan.bounds.exprs())
+    correlation = Correlation(node)
+    if any(map(correlation.is_correlated, (*scan.filters, *scan.limit))) or not any(
+        map(correlation.is_correlated, scan.bounds.exprs())
     ):
         return None
     if (
@@ -96,24 +100,27 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
     bounds = replace(
         scan.bounds,
         prefix=tuple(
-            ph.KeyPart(one.kind, tuple(map(ties.over_input, one.values))) for one in scan.bounds.prefix
+            ph.KeyPart(key_part.kind, tuple(map(correlation.over_input, key_part.values)))
+            for key_part in scan.bounds.prefix
         ),
-        low=tuple(map(ties.over_input, scan.bounds.low)),
-        high=tuple(map(ties.over_input, scan.bounds.high)),
+        low=tuple(map(correlation.over_input, scan.bounds.low)),
+        high=tuple(map(correlation.over_input, scan.bounds.high)),
     )
     inner = replace(scan, bounds=bounds, rows=subplan.rows, cost=subplan.cost)
     join = lookup_join("INNER" if node.kind == "lateral" else "LEFT", below, inner, ())
-    made = zip(node.columns[len(node.input.columns) :], columns, strict=True)
-    layout = below.layout | {column.id: below.width + scan.layout[read.id] for column, read in made if read}
+    column_sources = zip(node.columns[len(node.input.columns) :], columns, strict=True)
+    layout = below.layout | {
+        column.id: below.width + scan.layout[source.id] for column, source in column_sources if source
+    }
     return replace(join, layout=layout, nonnull=below.nonnull)
 
 
-def _hashed_subplan(choose: Chooser, node: lo.Apply, single: ph.Physical) -> ph.HashedSubPlan | None:
-    """Return a hashed subplan that serves all outer rows, if possible. `single` is the plan for one outer row."""
-    found = Correlation(node).pull_up(node.subplan)
-    if found is None:
+def _hashed_subplan(choose: Chooser, node: lo.Apply, per_row_plan: ph.Physical) -> ph.HashedSubPlan | None:
+    """Return a hashed subplan that serves all outer rows, if possible. `per_row_plan` is the plan for one outer row."""
+    decorrelated = Correlation(node).pull_up(node.subplan)
+    if decorrelated is None:
         return None
-    plan, conditions = found
+    plan, conditions = decorrelated
     pairs = [pair for condition in conditions if (pair := join_pair(condition, ids_of(plan)))]
     if not pairs or len(pairs) < len(conditions):
         return None
@@ -122,4 +129,4 @@ def _hashed_subplan(choose: Chooser, node: lo.Apply, single: ph.Physical) -> ph.
     for key in inner:
         columns |= columns_of(key)
     subplan = compact(choose(plan, ALL_ROWS), tuple(columns.values()))
-    return ph.HashedSubPlan(subplan, inner, outer, seeks(single, {index for _, index in node.outer}))
+    return ph.HashedSubPlan(subplan, inner, outer, seeks(per_row_plan, {index for _, index in node.outer}))

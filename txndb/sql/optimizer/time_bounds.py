@@ -32,14 +32,14 @@ def time_bound(value: Expr, target: SqlType, *, is_low: bool) -> Expr:
 
 
 def _convert(source: int, target: int, is_low: bool, env: EvalContext, value: int) -> int:
-    ends = {True: (DATE_MINUS_INFINITY, DATE_INFINITY), False: (MINUS_INFINITY, INFINITY)}
-    given = ends[source == DATE.oid]
-    wanted = ends[target == DATE.oid]
-    if value in given:
-        return wanted[given.index(value)]
+    infinities = {True: (DATE_MINUS_INFINITY, DATE_INFINITY), False: (MINUS_INFINITY, INFINITY)}
+    source_infinities = infinities[source == DATE.oid]
+    target_infinities = infinities[target == DATE.oid]
+    if value in source_infinities:
+        return target_infinities[source_infinities.index(value)]
     time_us = value * DAY_US if source == DATE.oid else value
     if TIMESTAMPTZ.oid in (source, target):
         sign = 1 if source == TIMESTAMPTZ.oid else -1
-        shifts = [sign * env.zone.offset_at(time_us + away) * 1_000_000 for away in _NEARBY_US]
+        shifts = [sign * env.zone.offset_at(time_us + distance_us) * 1_000_000 for distance_us in _NEARBY_US]
         time_us += min(shifts) if is_low else max(shifts)
     return time_us // DAY_US if target == DATE.oid else max(MINUS_INFINITY, min(time_us, INFINITY))

@@ -1,6 +1,6 @@
-"""The values that a plan is made for. Estimates read them, but a plan is correct for any values.
+"""The parameter values that a plan is optimized for. They affect only estimates: a plan is correct for any values.
 
-Every estimate that read a parameter is recorded as a `Probe`. Executions whose probes agree share a plan.
+Every estimate that reads a parameter is recorded as a `Probe`. Executions whose probes agree share a plan.
 """
 
 from __future__ import annotations
@@ -38,15 +38,17 @@ def evaluator(expr: Expr) -> Evaluate | None:
         case Call() if is_cheap(expr):
             args = all_evaluators(expr.args)
             return (
-                None if args is None else lambda params, env: call(expr, [a(params, env) for a in args], env)
+                None
+                if args is None
+                else lambda params, env: call(expr, [arg(params, env) for arg in args], env)
             )
     return None
 
 
 def all_evaluators(exprs: Sequence[Expr]) -> list[Evaluate] | None:
     """Return the `evaluator` of each expression, or None if one has none."""
-    found = [one for expr in exprs if (one := evaluator(expr))]
-    return found if len(found) == len(exprs) else None
+    evaluators = [evaluate for expr in exprs if (evaluate := evaluator(expr))]
+    return evaluators if len(evaluators) == len(exprs) else None
 
 
 def is_cheap(expr: Call) -> bool:
@@ -74,16 +76,16 @@ class Probe(msgspec.Struct, frozen=True):
     scale: float
 
     def value(self, params: Sequence[Any], env: EvalContext) -> float:
-        """Return the estimate, or the default if an input fails. The statement itself reports that, if it gets
-        there."""
+        """Return the estimate, or the default if an input raises an error. Execution reports that error, if any."""
         try:
-            return self.estimate(*[one(params, env) for one in self.inputs])
+            return self.estimate(*[evaluate(params, env) for evaluate in self.inputs])
         except TxndbError:
             return self.default
 
     def magnitude(self, params: Sequence[Any], env: EvalContext) -> int:
-        """Return a number that is the same for estimates that call for the same plan: up to 16 rows, then by powers of
-        4."""
+        """Return the size class of the estimate. Estimates below 16 rows share one class, and each further power of 4
+        has its own. Estimates in one class share a plan.
+        """
         return int(log2(max(4.0, self.value(params, env) * self.scale))) // 2
 
 

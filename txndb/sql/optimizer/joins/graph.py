@@ -27,8 +27,9 @@ from txndb.sql.plan.physical import Physical
 from txndb.sql.types.core import INTEGER_OIDS
 
 SELECTIVITY_MIN: Final = 0.05
-"""The least selectivity of a condition between relations that is no equality. Much of it is often known to the
-scans."""
+"""The minimum selectivity of a join condition other than an equality. The scans have often applied a part of the
+condition already.
+"""
 ROWS_MAX: Final = 1e30
 
 
@@ -57,7 +58,7 @@ class Predicate(msgspec.Struct, frozen=True, eq=False):
     selectivity: float
 
 
-class Member(msgspec.Struct, frozen=True, eq=False):
+class EquivalenceMember(msgspec.Struct, frozen=True, eq=False):
     """A column that the conditions equate with the others of its equivalence class."""
 
     bit: int
@@ -92,14 +93,14 @@ class JoinGraph:
         self._estimator = context.estimator
         self._choose = choose
         self.relations: dict[int, Relation] = {}
-        self._owners: dict[int, int] = {}
-        self._written: list[tuple[Expr, int]] = []
+        self._relation_of_column: dict[int, int] = {}
+        self._written_conditions: list[tuple[Expr, int]] = []
         self.is_rigid = self._is_rigid(join)
         """Whether the block is one join that stays as it was written."""
         self.all = self._add_join(join)
-        self.special = sum(bit for bit, one in self.relations.items() if one.kind != "INNER")
-        self.classes: list[list[Member]] = []
-        self.predicates = [self._predicate(*written) for written in self._without_equivalences()]
+        self.special = sum(bit for bit, relation in self.relations.items() if relation.kind != "INNER")
+        self.classes: list[list[EquivalenceMember]] = []
+        self.predicates = [self._predicate(*written) for written in self._extract_equivalences()]
         self._key_corrections = list(self._composite_keys())
         self._rows = {0: 1.0}
         self._row_bytes: dict[int, float] = {}
@@ -115,20 +116,20 @@ class JoinGraph:
         if self.is_rigid or not isinstance(join, lo.Join) or self._is_rigid(join):
             return self._add_relation(node).bit
         if isinstance(node, lo.Filter) and not all(
-            columns_of(c) and not is_volatile(c) for c in node.conditions
+            columns_of(term) and not is_volatile(term) for term in node.conditions
         ):
             return self._add_relation(node).bit
         mask = self._add_join(join)
         if isinstance(node, lo.Filter):
-            self._written += [(condition, mask) for condition in conjuncts(*node.conditions)]
+            self._written_conditions += [(condition, mask) for condition in conjuncts(*node.conditions)]
         return mask
 
     def _add_relation(self, node: lo.Logical) -> Relation:
         plan = self._choose(node, ALL_ROWS)
         bit = 1 << len(self.relations)
-        read = node.needed if isinstance(node, lo.Scan) and node.needed is not None else ids_of(node)
-        self.relations[bit] = Relation(node, plan, bit, self._estimator.width(read), factor=plan.rows)
-        self._owners |= dict.fromkeys(ids_of(node), bit)
+        read_ids = node.needed if isinstance(node, lo.Scan) and node.needed is not None else ids_of(node)
+        self.relations[bit] = Relation(node, plan, bit, self._estimator.width(read_ids), factor=plan.rows)
+        self._relation_of_column |= dict.fromkeys(ids_of(node), bit)
         return self.relations[bit]
 
     def _add_join(self, join: lo.Join) -> int:
@@ -136,35 +137,37 @@ class JoinGraph:
         left = join.left
         right = join.right
         if kind == "RIGHT":
-            kind, left, right = "LEFT", right, left
+            kind = "LEFT"
+            left = join.right
+            right = join.left
         mask = self._add(left)
         conditions = conjuncts(*join.conditions)
         if kind == "INNER":
             mask |= self._add(right)
-            self._written += [(condition, mask) for condition in conditions]
+            self._written_conditions += [(condition, mask) for condition in conditions]
             return mask
         relation = self._add_relation(right)
         ids = ids_of(right)
         relation.kind = kind
         for condition in conditions:
-            relation.required |= self._mask(condition, mask) & mask
+            relation.required |= self._required_relations(condition, mask) & mask
             if (pair := join_pair(condition, ids, volatile=True)) is not None:
                 relation.pairs.append(pair)
             else:
                 relation.others.append(condition)
         relation.required = relation.required or mask
-        relation.factor = self._growth(relation)
+        relation.factor = self._rows_per_left_row(relation)
         return mask | relation.bit
 
-    def _mask(self, condition: Expr, scope: int) -> int:
+    def _required_relations(self, condition: Expr, scope: int) -> int:
         """Return the relations that a condition needs. A volatile or constant one stays at the join that had it."""
         mask = 0
         for column in columns_of(condition):
-            mask |= self._owners[column]
+            mask |= self._relation_of_column[column]
         return scope if not mask or is_volatile(condition) else mask
 
     def _predicate(self, condition: Expr, scope: int) -> Predicate:
-        mask = self._mask(condition, scope)
+        mask = self._required_relations(condition, scope)
         sides = equal_sides(condition)
         if mask.bit_count() == 1 and not mask & self.special:
             mask = scope
@@ -172,52 +175,59 @@ class JoinGraph:
             return Predicate(condition, mask, 1.0 / max(map(self.distinct, sides)))
         return Predicate(condition, mask, max(SELECTIVITY_MIN, self._estimator.of([condition])))
 
-    def _without_equivalences(self) -> list[tuple[Expr, int]]:
+    def _extract_equivalences(self) -> list[tuple[Expr, int]]:
         """Form classes from the equalities between columns of inner relations, and return the other conditions."""
-        classes: dict[tuple[int, int], list[Member]] = {}
-        rest = []
-        for condition, scope in self._written:
+        classes: dict[tuple[int, int], list[EquivalenceMember]] = {}
+        other_conditions = []
+        for condition, scope in self._written_conditions:
             members = [self._member(side) for side in equal_sides(condition) or ()]
-            a, b = (
-                classes.setdefault(_identity(one), [one]) if one else [] for one in members or (None, None)
+            left_class, right_class = (
+                classes.setdefault(_equivalence_key(member), [member]) if member else []
+                for member in members or (None, None)
             )
-            if a and a is b:
+            if left_class and left_class is right_class:
                 continue  # it follows from the others
-            if a and b and not {one.bit for one in a} & {one.bit for one in b}:
-                a += b
-                classes |= {_identity(one): a for one in b}
+            if (
+                left_class
+                and right_class
+                and not {member.bit for member in left_class} & {member.bit for member in right_class}
+            ):
+                left_class += right_class
+                classes |= {_equivalence_key(member): left_class for member in right_class}
             else:
-                rest.append((condition, scope))
+                other_conditions.append((condition, scope))
         self.classes = list(
             {id(members): members for members in classes.values() if len(members) > 1}.values()
         )
-        return rest
+        return other_conditions
 
-    def _member(self, side: Expr) -> Member | None:
+    def _member(self, side: Expr) -> EquivalenceMember | None:
         column = as_column(side)
-        if column is None or self._owners[column.id] & self.special:
+        if column is None or self._relation_of_column[column.id] & self.special:
             return None
-        return Member(self._owners[column.id], side, column.id, self.distinct(side))
+        return EquivalenceMember(self._relation_of_column[column.id], side, column.id, self.distinct(side))
 
     # --- estimates
 
     def distinct(self, expr: Expr) -> float:
         """Return the number of values that an expression over the relations takes."""
-        plans = [self.relations[self._owners[column]].plan for column in columns_of(expr)]
+        plans = [self.relations[self._relation_of_column[column]].plan for column in columns_of(expr)]
         if all(column in plan.fixed for column, plan in zip(columns_of(expr), plans, strict=True)):
             return 1.0
         return self._estimator.distinct(expr, max(plan.rows for plan in plans))
 
-    def _growth(self, relation: Relation) -> float:
-        """Return the rows that a LEFT, FULL, semi or anti join makes of one left row."""
+    def _rows_per_left_row(self, relation: Relation) -> float:
+        """Estimate how many rows a LEFT, FULL, semi or anti join returns for each left row."""
         rows = relation.plan.rows
-        pairs = prod(max(self.distinct(a), self.distinct(b)) for a, b in relation.pairs)
+        key_count = prod(max(self.distinct(left), self.distinct(right)) for left, right in relation.pairs)
         if len(relation.pairs) > 1:
-            pairs = min(pairs, max(rows, *(self.distinct(side) for pair in relation.pairs for side in pair)))
-        matches = rows / pairs * self._estimator.of(relation.others)
+            key_count = min(
+                key_count, max(rows, *(self.distinct(side) for pair in relation.pairs for side in pair))
+            )
+        matches = rows / key_count * self._estimator.of(relation.others)
         if relation.kind in ("LEFT", "FULL"):
             return max(1.0, matches)
-        covered = prod(min(1.0, self.distinct(b) / self.distinct(a)) for a, b in relation.pairs)
+        covered = prod(min(1.0, self.distinct(right) / self.distinct(left)) for left, right in relation.pairs)
         matched = min(covered, matches)
         return matched if relation.kind == "SEMI" else max(SELECTIVITY_MIN, 1.0 - matched)
 
@@ -227,16 +237,23 @@ class JoinGraph:
         for relation in self.relations.values():
             if not isinstance(scan := relation.node, lo.Scan):
                 continue
-            own = {
-                one.column_id: members
+            classes_by_column = {
+                member.column_id: members
                 for members in self.classes
-                for one in members
-                if one.bit == relation.bit
+                for member in members
+                if member.bit == relation.bit
             }
             for key in unique_keys(scan):
-                if len(key) > 1 and key <= own.keys():
-                    shared = set.intersection(*({one.bit for one in own[i]} for i in key)) - {relation.bit}
-                    values = prod(one.distinct for i in key for one in own[i] if one.column_id == i)
+                if len(key) > 1 and key <= classes_by_column.keys():
+                    shared = set.intersection(
+                        *({member.bit for member in classes_by_column[column_id]} for column_id in key)
+                    ) - {relation.bit}
+                    values = prod(
+                        member.distinct
+                        for column_id in key
+                        for member in classes_by_column[column_id]
+                        if member.column_id == column_id
+                    )
                     if shared:
                         rows = max(1.0, self._context.statistics(scan.table).rows)
                         yield relation.bit | min(shared), max(1.0, values / rows)
@@ -244,7 +261,7 @@ class JoinGraph:
 
     def rows(self, mask: int) -> float:
         """Return the estimated rows of a set of relations, which does not depend on their order."""
-        return max(1.0, self._unclamped(mask))
+        return max(1.0, self._unclamped_rows(mask))
 
     def row_bytes(self, mask: int) -> float:
         """Return the estimated size of a row of a set of relations."""
@@ -252,18 +269,20 @@ class JoinGraph:
             self._row_bytes[mask] = sum(self.relations[bit].row_bytes for bit in bits(mask))
         return self._row_bytes[mask]
 
-    def _unclamped(self, mask: int) -> float:
+    def _unclamped_rows(self, mask: int) -> float:
         if mask not in self._rows:
             last = next((bit for bit in bits(mask) if mask ^ bit in self._rows), mask & -mask)
             rest = mask ^ last
-            rows = self._unclamped(rest) * self.relations[last].factor
+            rows = self._unclamped_rows(rest) * self.relations[last].factor
             rows *= prod(
-                one.selectivity for one in self.predicates if one.mask & last and not one.mask & ~mask
+                predicate.selectivity
+                for predicate in self.predicates
+                if predicate.mask & last and not predicate.mask & ~mask
             )
             rows *= prod(factor for both, factor in self._key_corrections if both & last and not both & ~mask)
             for members in self.classes:
-                new = [one.distinct for one in members if one.bit == last]
-                if new and (old := [one.distinct for one in members if one.bit & rest]):
+                new = [member.distinct for member in members if member.bit == last]
+                if new and (old := [member.distinct for member in members if member.bit & rest]):
                     rows /= max(new[0], min(old))
             self._rows[mask] = min(rows, ROWS_MAX)
         return self._rows[mask]
@@ -273,9 +292,9 @@ class JoinGraph:
     def edges(self) -> list[int]:
         """Return the sets of relations that a condition connects."""
         return [
-            *(sum(one.bit for one in members) for members in self.classes),
-            *(one.mask for one in self.predicates),
-            *(one.bit | one.required for one in self.relations.values() if one.required),
+            *(sum(member.bit for member in members) for members in self.classes),
+            *(predicate.mask for predicate in self.predicates),
+            *(relation.bit | relation.required for relation in self.relations.values() if relation.required),
         ]
 
     def is_dependent(self, mask: int) -> bool:
@@ -291,22 +310,32 @@ class JoinGraph:
     def step(self, left: int, right: int) -> Step:
         """Return the join of two sets that `may_join` accepts."""
         both = left | right
-        due = [
-            one.expr
-            for one in self.predicates
-            if not one.mask & ~both and one.mask & ~left and (one.mask & ~right or self.is_dependent(right))
+        applicable = [
+            predicate.expr
+            for predicate in self.predicates
+            if not predicate.mask & ~both
+            and predicate.mask & ~left
+            and (predicate.mask & ~right or self.is_dependent(right))
         ]
         if self.is_dependent(right):
             relation = self.relations[right]
-            return Step(relation.kind, relation.pairs, relation.others, due, self.rows(both))
+            return Step(relation.kind, relation.pairs, relation.others, applicable, self.rows(both))
         pairs = []
         others = []
         for members in self.classes:
-            a = next((one for one in members if one.bit & left), None)
-            if a is not None and (b := next((one for one in members if one.bit & right), None)) is not None:
-                pairs.append((a.expr, b.expr))
-        for condition in due:
-            ids = {i for i in columns_of(condition) if self._owners[i] & right}
+            left_member = next((member for member in members if member.bit & left), None)
+            if (
+                left_member is not None
+                and (right_member := next((member for member in members if member.bit & right), None))
+                is not None
+            ):
+                pairs.append((left_member.expr, right_member.expr))
+        for condition in applicable:
+            ids = {
+                column_id
+                for column_id in columns_of(condition)
+                if self._relation_of_column[column_id] & right
+            }
             if pair := join_pair(condition, ids, volatile=True):
                 pairs.append(pair)
             else:
@@ -315,10 +344,17 @@ class JoinGraph:
 
     def equivalent(self, column_id: int, relation: Relation) -> int | None:
         """Return the relation's column that equals the given one in the result of the block."""
-        if self._owners.get(column_id) == relation.bit:
+        if self._relation_of_column.get(column_id) == relation.bit:
             return column_id
-        members = next((all_ for all_ in self.classes if any(one.column_id == column_id for one in all_)), ())
-        return next((one.column_id for one in members if one.bit == relation.bit), None)
+        members = next(
+            (
+                candidates
+                for candidates in self.classes
+                if any(member.column_id == column_id for member in candidates)
+            ),
+            (),
+        )
+        return next((member.column_id for member in members if member.bit == relation.bit), None)
 
 
 def equalities(pairs: Sequence[Pair]) -> list[Expr]:
@@ -326,7 +362,7 @@ def equalities(pairs: Sequence[Pair]) -> list[Expr]:
     return [equality(a, b) for a, b in pairs]
 
 
-def _identity(member: Member) -> tuple[int, int]:
-    """A column that is compared as two types belongs to a class for each."""
+def _equivalence_key(member: EquivalenceMember) -> tuple[int, int]:
+    """Return the column id and the compared type. A column that is compared as two types has a class for each."""
     oid = member.expr.type.oid
     return member.column_id, 0 if oid in INTEGER_OIDS else oid

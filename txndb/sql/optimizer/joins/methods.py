@@ -41,18 +41,26 @@ class Path(msgspec.Struct, eq=False):
     def build(self) -> ph.Physical:
         """Return the plan, with the estimates that the search has used."""
         plan = self.make(*[arg.build() if isinstance(arg, Path) else arg for arg in self.args])
-        if self.make is _same:
+        if self.make is _existing_plan:
             return plan
         return msgspec.structs.replace(plan, rows=self.rows, startup_cost=self.startup, cost=self.cost)
 
 
-def _same(plan: ph.Physical) -> ph.Physical:
+def _existing_plan(plan: ph.Physical) -> ph.Physical:
     return plan
 
 
 def leaf(mask: int, plan: ph.Physical) -> Path:
     """Return the path of a relation's plan."""
-    return Path(mask, plan.rows, plan.startup_cost, plan.cost, len(plan.ordering), _same, (plan,))
+    return Path(
+        mask=mask,
+        rows=plan.rows,
+        startup=plan.startup_cost,
+        cost=plan.cost,
+        ordered=len(plan.ordering),
+        make=_existing_plan,
+        args=(plan,),
+    )
 
 
 class JoinMethods:
@@ -62,96 +70,146 @@ class JoinMethods:
         self._context = context
         self._choose = choose
         self._graph = graph
-        self._paths: dict[int, AccessPaths] = {}
-        self._inners: dict[tuple[object, ...], Any] = {}
+        self._access_paths: dict[int, AccessPaths] = {}
+        self._inner_plans: dict[tuple[object, ...], Any] = {}
 
-    def keeping_order(self, step: Step, left: Path, right: Path, wanted: Wanted) -> Iterator[Path]:
+    def order_preserving_paths(self, step: Step, left: Path, right: Path, wanted: Wanted) -> Iterator[Path]:
         """Yield the joins that read the left input as a stream, and keep its order."""
         if step.pairs:
-            yield self._hash(step, step.kind, left, right)
+            yield self._hash_path(step, step.kind, left, right)
         if not step.pairs or self._context.penalty("hashjoin"):
-            yield self._loop(step, left, right)
+            yield self._loop_path(step, left, right)
         if step.kind != "FULL" and (relation := self._graph.relations.get(right.mask)) is not None:
             yield from filter(
-                None, (self._lookup(step, left, relation), self._batched(step, left, relation, wanted))
+                None,
+                (self._lookup_path(step, left, relation), self._batched_path(step, left, relation, wanted)),
             )
 
-    def others(self, step: Step, left: Path, right: Path) -> Iterator[Path]:
+    def reordering_paths(self, step: Step, left: Path, right: Path) -> Iterator[Path]:
         """Yield the joins that the right input drives, and the merge join."""
         if step.kind == "FULL":
             return
-        if merge := self._merge(step, left, right):
+        if merge := self._merge_path(step, left, right):
             yield merge
         swapped = Step("INNER", [(b, a) for a, b in step.pairs], step.others, step.after, step.rows)
         if step.kind == "INNER":
-            yield from self.keeping_order(swapped, right, left, ALL_ROWS)
+            yield from self.order_preserving_paths(swapped, right, left, ALL_ROWS)
         elif step.pairs:
-            yield self._hash(swapped, _REVERSED[step.kind], right, left)
+            yield self._hash_path(swapped, _REVERSED[step.kind], right, left)
         if step.kind == "SEMI" and step.pairs and not step.others and left.mask in self._graph.relations:
             relation = self._graph.relations[left.mask]
-            keys = self._distinct(right, swapped.pairs)
-            joins = (self._lookup(swapped, keys, relation), self._batched(swapped, keys, relation, ALL_ROWS))
+            keys = self._distinct_path(right, swapped.pairs)
+            joins = (
+                self._lookup_path(swapped, keys, relation),
+                self._batched_path(swapped, keys, relation, ALL_ROWS),
+            )
             yield from filter(None, joins)
 
-    def _distinct(self, path: Path, pairs: list[Pair]) -> Path:
+    def _distinct_path(self, path: Path, pairs: list[Pair]) -> Path:
         keys = tuple(key for key, _ in pairs)
         rows = self._context.estimator.groups(keys, path.rows)
         cost = path.cost + path.rows * costs.HASH_BUILD
-        return Path(path.mask, rows, path.startup, cost, 0, _distinct_rows, (path, keys))
+        return Path(
+            mask=path.mask,
+            rows=rows,
+            startup=path.startup,
+            cost=cost,
+            ordered=0,
+            make=_distinct_rows,
+            args=(path, keys),
+        )
 
-    def _path(self, step: Step, left: Path, mask: int, startup: float, run: float, *make: Any) -> Path:
-        """Return a join that streams `left`. The costs are those that it adds."""
+    def _join_path(
+        self,
+        step: Step,
+        left: Path,
+        mask: int,
+        *,
+        startup: float,
+        run: float,
+        make: Callable[..., ph.Physical],
+        args: tuple[Any, ...],
+    ) -> Path:
+        """Return a join that streams `left` and adds the costs `startup` and `run`. `make(*args)` builds its plan."""
         cost = left.cost + startup + run + step.rows * costs.ROW
         path = Path(
-            left.mask | mask, step.rows, left.startup + startup, cost, left.ordered, make[0], make[1:]
+            mask=left.mask | mask,
+            rows=step.rows,
+            startup=left.startup + startup,
+            cost=cost,
+            ordered=left.ordered,
+            make=make,
+            args=args,
         )
         if step.kind == "FULL":
             path.ordered = 0
         if not step.after:
             return path
-        return Path(path.mask, path.rows, path.startup, cost, path.ordered, _filter_rows, (path, step.after))
+        return Path(
+            mask=path.mask,
+            rows=path.rows,
+            startup=path.startup,
+            cost=cost,
+            ordered=path.ordered,
+            make=_filter_rows,
+            args=(path, step.after),
+        )
 
-    def _hash(self, step: Step, kind: str, probe: Path, build: Path) -> Path:
+    def _hash_path(self, step: Step, kind: str, probe: Path, build: Path) -> Path:
         startup = build.cost + build.rows * costs.HASH_BUILD + self._context.penalty("hashjoin")
         run = probe.rows * costs.HASH_PROBE
         if spilling := costs.of_spilling(build.rows, self._graph.row_bytes(build.mask)):
             startup += spilling + probe.rows * costs.SPILL + probe.cost - probe.startup
             run -= probe.cost - probe.startup
-        path = self._path(
-            step, probe, build.mask, startup, run, _keyed_join, ph.HashJoin, kind, probe, build, step
+        path = self._join_path(
+            step,
+            probe,
+            build.mask,
+            startup=startup,
+            run=run,
+            make=_keyed_join,
+            args=(ph.HashJoin, kind, probe, build, step),
         )
         if kind.startswith("RIGHT"):
             path.startup = path.cost
             path.ordered = 0
         return path
 
-    def _loop(self, step: Step, left: Path, right: Path) -> Path:
+    def _loop_path(self, step: Step, left: Path, right: Path) -> Path:
         startup = right.cost + right.rows * costs.HASH_BUILD + self._context.penalty("nestloop")
         run = left.rows * (costs.SUBPLAN / 10 + right.rows * costs.ROW)
-        return self._path(step, left, right.mask, startup, run, _loop_join, left, right, step)
+        return self._join_path(
+            step, left, right.mask, startup=startup, run=run, make=_loop_join, args=(left, right, step)
+        )
 
-    def _merge(self, step: Step, left: Path, right: Path) -> Path | None:
+    def _merge_path(self, step: Step, left: Path, right: Path) -> Path | None:
         """Return a merge join on one of the equalities. It sorts its inputs only if hash joins are switched off."""
         relations = self._graph.relations
         may_sort = self._context.penalty("hashjoin")
         if not (may_sort or (left.mask in relations and right.mask in relations)):
             return None
-        pair = next((pair for pair in step.pairs if all(map(_is_plain, pair))), None)
+        pair = next((pair for pair in step.pairs if all(map(_is_plain_key, pair))), None)
         if pair is None:
             return None
-        first = self._sorted(left, pair[0])
-        second = self._sorted(right, pair[1])
+        first = self._sorted_path(left, pair[0])
+        second = self._sorted_path(right, pair[1])
         others = [*equalities([other for other in step.pairs if other is not pair]), *step.others]
         step = Step(step.kind, [pair], others, step.after, step.rows)
         startup = second.cost + self._context.penalty("mergejoin")
         # Equalities besides the first are checked for each pair of rows.
         pairs = left.rows * right.rows / max(map(self._graph.distinct, pair)) if others else 0.0
         run = (left.rows + right.rows) * costs.MERGE + pairs * costs.ROW
-        return self._path(
-            step, first, right.mask, startup, run, _keyed_join, ph.MergeJoin, step.kind, first, second, step
+        return self._join_path(
+            step,
+            first,
+            right.mask,
+            startup=startup,
+            run=run,
+            make=_keyed_join,
+            args=(ph.MergeJoin, step.kind, first, second, step),
         )
 
-    def _sorted(self, path: Path, key: Expr) -> Path:
+    def _sorted_path(self, path: Path, key: Expr) -> Path:
         column = as_column(key)
         relation = self._graph.relations.get(path.mask)
         _, cost = sort_costs(self._context, path.rows, path.startup, path.cost, (), 1.0)
@@ -159,71 +217,98 @@ class JoinMethods:
             plan = self._choose(relation.node, Wanted(((column.id, False),)))
             if plan.ordering and plan.cost <= cost:
                 return msgspec.structs.replace(leaf(path.mask, plan), ordered=0)
-        return Path(path.mask, path.rows, cost, cost, 0, self._sort_rows, (path, key))
+        return Path(
+            mask=path.mask,
+            rows=path.rows,
+            startup=cost,
+            cost=cost,
+            ordered=0,
+            make=self._sort_rows,
+            args=(path, key),
+        )
 
     def _sort_rows(self, below: ph.Physical, key: Expr) -> ph.Physical:
         return sort_rows(self._context, msgspec.structs.replace(below, ordering=()), [lo.SortItem(key)])
 
-    def _lookup(self, step: Step, left: Path, relation: Relation) -> Path | None:
+    def _lookup_path(self, step: Step, left: Path, relation: Relation) -> Path | None:
         key = (relation.bit, *(id(side) for pair in step.pairs for side in pair), *map(id, step.others))
-        if key not in self._inners:
-            self._inners[key] = self._lookup_path(relation, [*equalities(step.pairs), *step.others])
-        if self._inners[key] is None:
+        if key not in self._inner_plans:
+            self._inner_plans[key] = self._lookup_scan(relation, [*equalities(step.pairs), *step.others])
+        if self._inner_plans[key] is None:
             return None
-        inner, conditions = self._inners[key]
-        each = inner.cost - inner.startup_cost
+        inner, conditions = self._inner_plans[key]
+        lookup_cost = inner.cost - inner.startup_cost
         if step.kind in ("SEMI", "ANTI") and not conditions:
-            each = min(each, costs.SPAN + (each - costs.SPAN) / max(1.0, inner.rows))
-        run = left.rows * each + left.rows // costs.BATCH_ROWS * costs.REQUEST
+            lookup_cost = min(lookup_cost, costs.SPAN + (lookup_cost - costs.SPAN) / max(1.0, inner.rows))
+        run = left.rows * lookup_cost + left.rows // costs.BATCH_ROWS * costs.REQUEST
         startup = inner.startup_cost + self._context.penalty("nestloop")
-        return self._path(
-            step, left, relation.bit, startup, run, lookup_join, step.kind, left, inner, conditions
+        return self._join_path(
+            step,
+            left,
+            relation.bit,
+            startup=startup,
+            run=run,
+            make=lookup_join,
+            args=(step.kind, left, inner, conditions),
         )
 
-    def _lookup_path(
+    def _lookup_scan(
         self, relation: Relation, conditions: list[Expr]
     ) -> tuple[ph.IndexScan, Sequence[Expr]] | None:
         """Return the index scan for one outer row if the relation is a table. A lookup join checks the scan's filters
         before its own conditions, so it may reach through a security barrier."""
         node = relation.node
         guarded = tuple[Expr, ...]()
-        if isinstance(node, lo.Filter) and all(columns_of(c) and not is_volatile(c) for c in node.conditions):
+        if isinstance(node, lo.Filter) and all(
+            columns_of(condition) and not is_volatile(condition) for condition in node.conditions
+        ):
             guarded = node.conditions
             node = node.input
         while isinstance(node, lo.Barrier):
             node = node.input
         if not isinstance(node, lo.Scan) or node.child_scans is not None:
             return None
-        if relation.bit not in self._paths:
-            self._paths[relation.bit] = AccessPaths(self._context, node)
-        found = self._paths[relation.bit].lookup(conditions)
-        return found and (found[0], (*guarded, *found[1]))
+        if relation.bit not in self._access_paths:
+            self._access_paths[relation.bit] = AccessPaths(self._context, node)
+        lookup = self._access_paths[relation.bit].lookup(conditions)
+        if lookup is None:
+            return None
+        scan, residual = lookup
+        return scan, (*guarded, *residual)
 
-    def _batched(self, step: Step, left: Path, relation: Relation, wanted: Wanted) -> Path | None:
+    def _batched_path(self, step: Step, left: Path, relation: Relation, wanted: Wanted) -> Path | None:
         """Return a join that plans the relation again, for only the keys of a batch of left rows."""
         node = relation.node
         rows = max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
-        if relation.bit in self._paths or isinstance(node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows):
+        if relation.bit in self._access_paths or isinstance(
+            node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows
+        ):
             return None
         if self._context.is_draft or rows * costs.KEY > relation.plan.cost + self._context.penalty(
             "hashjoin"
         ):
             return None
         size = min(costs.BATCH_ROWS, 4.0 ** round(log2(rows) / 2))
-        for at, (outer, inner) in enumerate(step.pairs):
+        for index, (outer, inner) in enumerate(step.pairs):
             key = (relation.bit, id(inner), outer.type, size)
-            if key not in self._inners:
-                self._inners[key] = self._batch_plan(node, outer, inner, size)
-            if self._inners[key] is not None:
-                plan, param = self._inners[key]
+            if key not in self._inner_plans:
+                self._inner_plans[key] = self._batch_plan(node, outer, inner, size)
+            if self._inner_plans[key] is not None:
+                plan, param = self._inner_plans[key]
                 startup = plan.startup_cost + self._context.penalty("nestloop")
                 run = (plan.cost + plan.rows * costs.HASH_BUILD) * left.rows / size
                 step = msgspec.structs.replace(
-                    step, pairs=[step.pairs[at], *step.pairs[:at], *step.pairs[at + 1 :]]
+                    step, pairs=[step.pairs[index], *step.pairs[:index], *step.pairs[index + 1 :]]
                 )
-                make = (_batched_join, left, plan, step, param, wanted.fraction < 0.5)
-                return self._path(
-                    step, left, relation.bit, startup, max(run, plan.cost - plan.startup_cost), *make
+                stops_early = wanted.fraction < 0.5
+                return self._join_path(
+                    step,
+                    left,
+                    relation.bit,
+                    startup=startup,
+                    run=max(run, plan.cost - plan.startup_cost),
+                    make=_batched_join,
+                    args=(left, plan, step, param, stops_early),
                 )
         return None
 
@@ -232,7 +317,7 @@ class JoinMethods:
     ) -> tuple[ph.Physical, int] | None:
         context = self._context
         if (
-            not _is_plain(outer)
+            not _is_plain_key(outer)
             or len(context.estimator.array_sizes) >= BATCHED_PLANS_MAX
             or lo.is_volatile_plan(node)
         ):
@@ -240,7 +325,7 @@ class JoinMethods:
         array = Param(array_of(outer.type.base), context.new_param())
         context.estimator.array_sizes[array] = size
         plan = self._choose(
-            push(node, [Quantified(BOOL, inner, array, equality(outer, inner).fn, "=", False)]), ALL_ROWS
+            push(node, [Quantified(BOOL, inner, array, equality(outer, inner).fn, "=", all=False)]), ALL_ROWS
         )
         return (plan, array.index) if seeks(plan, {array.index}) else None
 
@@ -252,11 +337,13 @@ def seeks(node: ph.Physical, params: set[int]) -> bool:
         exprs = node.bounds.exprs()
     elif isinstance(node, ph.AppendRows) and isinstance(node.pruning, Pruning):
         exprs = node.pruning.values
-    found = any(isinstance(part, Param) and part.index in params for expr in exprs for part in walk(expr))
-    return found or any(seeks(below, params) for below in node.inputs())
+    uses_param = any(
+        isinstance(part, Param) and part.index in params for expr in exprs for part in walk(expr)
+    )
+    return uses_param or any(seeks(below, params) for below in node.inputs())
 
 
-def _is_plain(key: Expr) -> bool:
+def _is_plain_key(key: Expr) -> bool:
     """Whether the values compare, hash and sort as Python's do, and can be computed twice."""
     return (
         key.type.kind in ("int", "str", "bytes", "uuid")
@@ -268,12 +355,16 @@ def _is_plain(key: Expr) -> bool:
 # --- building the chosen joins
 
 
-def _shape(kind: str, left: ph.Physical, right: ph.Physical) -> dict[str, Any]:
-    """Return the kind and the rows of a join."""
+def _join_fields(kind: str, left: ph.Physical, right: ph.Physical) -> dict[str, Any]:
+    """Return the fields of a join operator that describe its kind and its row layout."""
     if kind.endswith(("SEMI", "ANTI")):
         side = right if kind.startswith("RIGHT") else left
         return {"kind": kind, "layout": side.layout, "width": side.width, "nonnull": side.nonnull}
-    nonnull = [side.nonnull for side, own in ((left, "LEFT"), (right, "RIGHT")) if kind in ("INNER", own)]
+    nonnull = [
+        side.nonnull
+        for side, preserving_kind in ((left, "LEFT"), (right, "RIGHT"))
+        if kind in ("INNER", preserving_kind)
+    ]
     return {
         "kind": kind,
         "layout": left.layout | {column: left.width + slot for column, slot in right.layout.items()},
@@ -288,12 +379,17 @@ def _keyed_join(
     left: ph.Physical,
     right: ph.Physical,
     step: Step,
-    **more: Any,
+    **fields: Any,
 ) -> ph.Physical:
     left_keys, right_keys = zip(*step.pairs, strict=True)
     keys = {"left_keys": left_keys, "right_keys": right_keys}
     return method(
-        left=left, right=right, conditions=tuple(step.others), **keys, **_shape(kind, left, right), **more
+        left=left,
+        right=right,
+        conditions=tuple(step.others),
+        **keys,
+        **_join_fields(kind, left, right),
+        **fields,
     )
 
 
@@ -305,14 +401,16 @@ def _batched_join(
 
 def _loop_join(left: ph.Physical, right: ph.Physical, step: Step) -> ph.Physical:
     conditions = (*equalities(step.pairs), *step.others)
-    return ph.LoopJoin(left=left, right=right, conditions=conditions, **_shape(step.kind, left, right))
+    return ph.LoopJoin(left=left, right=right, conditions=conditions, **_join_fields(step.kind, left, right))
 
 
 def lookup_join(
     kind: str, left: ph.Physical, inner: ph.IndexScan, conditions: Sequence[Expr]
 ) -> ph.LookupJoin:
     """Return a lookup join without estimates."""
-    return ph.LookupJoin(left=left, inner=inner, conditions=tuple(conditions), **_shape(kind, left, inner))
+    return ph.LookupJoin(
+        left=left, inner=inner, conditions=tuple(conditions), **_join_fields(kind, left, inner)
+    )
 
 
 def _filter_rows(below: ph.Physical, conditions: Sequence[Expr]) -> ph.Physical:

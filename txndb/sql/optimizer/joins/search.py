@@ -41,24 +41,24 @@ class JoinSearch:
         self._choose = choose
         self._graph = graph = JoinGraph(context, choose, join)
         self._methods = JoinMethods(context, choose, graph)
-        self._neighbors = self._connect()
+        self._neighbors = self._find_neighbors()
         self._steps: list[tuple[int, int, Step]] = []
         self._cheapest = {bit: leaf(bit, relation.plan) for bit, relation in graph.relations.items()}
         context.has_choices |= bool(context.tables)
         for left, right in self._exhaustive_pairs() or self._greedy_pairs():
             yield_point(50)
-            self._try(left, right)
+            self._consider_join(left, right)
 
-    def _try(self, left: int, right: int) -> None:
+    def _consider_join(self, left: int, right: int) -> None:
         step = self._graph.step(left, right)
         both = left | right
         self._steps.append((left, right, step))
         first = self._cheapest[left]
         second = self._cheapest[right]
         best = self._cheapest.get(both)
-        paths = list(self._methods.keeping_order(step, first, second, Wanted()))
+        paths = list(self._methods.order_preserving_paths(step, first, second, Wanted()))
         if not self._graph.is_rigid:
-            paths += self._methods.others(step, first, second)
+            paths += self._methods.reordering_paths(step, first, second)
         for path in paths:
             if best is None or path.cost + GAIN_MIN < best.cost:
                 best = self._cheapest[both] = path
@@ -67,40 +67,52 @@ class JoinSearch:
         """Return the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
         best = self._cheapest[self._graph.all]
         if wanted.order or wanted.fraction < 1.0:
-            streaming = self._streaming(wanted)
+            streaming = self._best_streaming_path(wanted)
             if streaming is not None and (
-                streaming.ordered or self._value(streaming, wanted) < self._value(best, wanted)
+                streaming.ordered or self._cost_for(streaming, wanted) < self._cost_for(best, wanted)
             ):
                 best = streaming
         return replace(best.build(), ordering=wanted.order[: best.ordered])
 
-    def _streaming(self, wanted: Wanted) -> Path | None:
+    def _best_streaming_path(self, wanted: Wanted) -> Path | None:
         """Search again, for a pipeline whose first relation provides the order or can stop early."""
         graph = self._graph
         drivers = [graph.relations[1]] if graph.is_rigid else graph.relations.values()
         best = {
-            one.bit: path for one in drivers if one.kind == "INNER" and (path := self._driver(one, wanted))
+            relation.bit: path
+            for relation in drivers
+            if relation.kind == "INNER" and (path := self._driver_path(relation, wanted))
         }
         for left, right, step in self._steps:
             yield_point(20)
             options = [(left, right, step)] if left in best else []
             if right in best and not graph.is_rigid:
                 options.append((right, left, graph.step(right, left)))
-            for outer, inner, own in options:
-                paths = [*self._methods.keeping_order(own, best[outer], self._cheapest[inner], wanted)]
+            for outer, inner, join_step in options:
+                paths = [
+                    *self._methods.order_preserving_paths(
+                        join_step, best[outer], self._cheapest[inner], wanted
+                    )
+                ]
                 paths += filter(None, [best.get(left | right)])
-                best[left | right] = min(reversed(paths), key=lambda path: self._value(path, wanted))
+                best[left | right] = min(reversed(paths), key=lambda path: self._cost_for(path, wanted))
         return best.get(graph.all)
 
-    def _driver(self, relation: Relation, wanted: Wanted) -> Path | None:
-        own = ((self._graph.equivalent(column, relation), descending) for column, descending in wanted.order)
-        order = tuple((c, d) for c, d in takewhile(lambda key: key[0] is not None, own) if c is not None)
+    def _driver_path(self, relation: Relation, wanted: Wanted) -> Path | None:
+        equivalent_keys = (
+            (self._graph.equivalent(column, relation), descending) for column, descending in wanted.order
+        )
+        order = tuple(
+            (column_id, is_descending)
+            for column_id, is_descending in takewhile(lambda key: key[0] is not None, equivalent_keys)
+            if column_id is not None
+        )
         if wanted.order and not order:
             return None
         plan = self._choose(relation.node, Wanted(order, wanted.fraction))
         return leaf(relation.bit, plan) if plan.ordering or not wanted.order else None
 
-    def _value(self, path: Path, wanted: Wanted) -> float:
+    def _cost_for(self, path: Path, wanted: Wanted) -> float:
         startup = path.startup
         cost = path.cost
         if path.ordered < len(wanted.order):
@@ -110,7 +122,7 @@ class JoinSearch:
 
     # --- the pairs to try
 
-    def _connect(self) -> dict[int, int]:
+    def _find_neighbors(self) -> dict[int, int]:
         """Return the relations that share a condition with each relation."""
         neighbors = dict.fromkeys(self._graph.relations, 0)
         for edge in self._graph.edges():
@@ -118,56 +130,56 @@ class JoinSearch:
                 neighbors[bit] |= edge ^ bit
         return neighbors
 
-    def _touch(self, mask: int) -> int:
+    def _neighbors_of(self, mask: int) -> int:
         """Return the other relations that share a condition with a set."""
         return reduce(or_, (self._neighbors[bit] for bit in bits(mask))) & ~mask
 
-    def _ordered(self, a: int, b: int) -> tuple[int, int] | None:
+    def _valid_order(self, a: int, b: int) -> tuple[int, int] | None:
         """Return two sets in an order in which they can be joined, if there is one."""
         return next((pair for pair in ((a, b), (b, a)) if self._graph.may_join(*pair)), None)
 
     def _exhaustive_pairs(self) -> list[tuple[int, int]]:
-        """Return all pairs, with the parts of each set before it, or nothing if there are too many."""
+        """Return all connected pairs of sets, with subsets before their supersets, or [] if there are too many."""
         graph = self._graph
         if len(graph.relations) > EXHAUSTIVE_RELATIONS or self._context.is_draft:
             return []
-        around = {bit: self._touch(bit) for bit in graph.relations}
+        neighbors = {bit: self._neighbors_of(bit) for bit in graph.relations}
         pairs: list[tuple[int, int]] = []
         for mask in range(3, graph.all + 1):
             yield_point()
             lowest = mask & -mask
-            before = len(pairs)
+            pair_count = len(pairs)
             right = rest = mask ^ lowest
             while right:
                 left = mask ^ right
-                if right in around and left in around:
+                if right in neighbors and left in neighbors:
                     # Only sets that have nothing left to join with form a cross product.
-                    if (around[left] & right or not (around[left] or around[right])) and (
-                        pair := self._ordered(left, right)
+                    if (neighbors[left] & right or not (neighbors[left] or neighbors[right])) and (
+                        pair := self._valid_order(left, right)
                     ):
                         pairs.append(pair)
                 right = (right - 1) & rest
             if len(pairs) > EXHAUSTIVE_PAIRS:
                 return []
-            if len(pairs) > before:
-                around[mask] = self._touch(mask)
-        return pairs if graph.all in around else []
+            if len(pairs) > pair_count:
+                neighbors[mask] = self._neighbors_of(mask)
+        return pairs if graph.all in neighbors else []
 
     def _greedy_pairs(self) -> list[tuple[int, int]]:
         graph = self._graph
         starts = sorted((bit for bit in graph.relations if not bit & graph.special), key=graph.rows)
         count = 1 if self._context.is_draft else max(1, GREEDY_STEPS // len(graph.relations))
-        pairs = {pair: None for start in starts[:count] for pair in self._sequence(start)}
+        pairs = {pair: None for start in starts[:count] for pair in self._greedy_sequence(start)}
         return sorted(pairs, key=lambda pair: (pair[0] | pair[1]).bit_count())
 
-    def _sequence(self, joined: int) -> Iterator[tuple[int, int]]:
+    def _greedy_sequence(self, joined: int) -> Iterator[tuple[int, int]]:
         graph = self._graph
-        around = self._neighbors[joined]
+        neighbors = self._neighbors[joined]
         while joined != graph.all:
             yield_point(len(graph.relations))
-            valid = [bit for bit in bits(around & ~joined) if graph.may_join(joined, bit)]
+            valid = [bit for bit in bits(neighbors & ~joined) if graph.may_join(joined, bit)]
             valid = valid or [bit for bit in bits(graph.all ^ joined) if graph.may_join(joined, bit)]
             best = min((graph.rows(joined | bit), bit) for bit in valid)[1]
             yield joined, best
             joined = joined | best
-            around = around | self._neighbors[best]
+            neighbors = neighbors | self._neighbors[best]

@@ -1,5 +1,7 @@
-"""Rewrite rules over logical plans: one rule, one function, one module. Rules use neither statistics nor the values of
-parameters. `RULES` is the order they run in, each with the operator without which it has nothing to do."""
+"""Rewrite rules over logical plans, each in its own module. Rules use neither statistics nor parameter values.
+
+`RULES` lists the rules in the order in which they run. A rule is skipped if the plan lacks the operator beside it.
+"""
 
 from collections.abc import Callable
 from typing import Final

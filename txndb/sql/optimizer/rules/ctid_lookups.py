@@ -37,28 +37,30 @@ def ctid_lookups(plan: lo.Logical) -> lo.Logical:
 
     def visit(node: lo.Logical) -> lo.Logical:
         if isinstance(node, lo.Filter | lo.Join):
-            given = conjuncts(*node.conditions)
-            found = [part for condition in given for part in _by_key(condition)]
-            if len(found) != len(given) or any(a is not b for a, b in zip(found, given, strict=True)):
-                return replace(node, conditions=tuple(found))
+            original = conjuncts(*node.conditions)
+            rewritten = [part for condition in original for part in _key_conditions(condition)]
+            if len(rewritten) != len(original) or any(
+                a is not b for a, b in zip(rewritten, original, strict=True)
+            ):
+                return replace(node, conditions=tuple(rewritten))
         return node
 
     return lo.transform_up(plan, visit)
 
 
-def _by_key(condition: Expr) -> Iterable[Expr]:
+def _key_conditions(condition: Expr) -> Iterable[Expr]:
     match condition:
         case Call(name="=", operator=True, args=(left, right)) if left.type == TID:
             for ctid, value in ((left, right), (right, left)):
-                if isinstance(ctid, Call) and _is_findable(ctid) and not is_volatile(value):
+                if isinstance(ctid, Call) and _maps_to_key(ctid) and not is_volatile(value):
                     return _equalities(ctid, value)
         case Call(name="<" | "<=" | ">" | ">=", args=(Call(fn=Ctid() | ChildCtid()) as ctid, bound)):
             if not columns_of(bound):  # a scan of a whole table must not make the session remember every row
                 usual = Call(TID, "usual ctid", ctid.args, partial(_usual_ctid, ctid.fn), volatility="s")
                 return (condition.with_children((usual, bound)),)
-        case InList(arg=Call() as ctid, items=items) if _is_findable(ctid):
+        case InList(arg=Call() as ctid, items=items) if _maps_to_key(ctid):
             return _in_array(ctid, MakeArray(array_of(TID), items), condition)
-        case Quantified(name="=", all=False, left=Call() as ctid, array=array) if _is_findable(ctid):
+        case Quantified(name="=", all=False, left=Call() as ctid, array=array) if _maps_to_key(ctid):
             return _in_array(ctid, array, condition)
     return (condition,)
 
@@ -67,14 +69,14 @@ def _usual_ctid(ctid: Any, *arguments: Any) -> int:
     return usual_ctid(*ctid.locate(*arguments))
 
 
-def _is_findable(call: Call) -> bool:
+def _maps_to_key(call: Call) -> bool:
     return isinstance(call.fn, Ctid) and all(arg.type.kind not in ("record", "array") for arg in call.args)
 
 
 def _equalities(ctid: Call, value: Expr) -> list[Expr]:
     if isinstance(value, Call) and value.fn == ctid.fn:
         return [equality(a, b) for a, b in zip(ctid.args, value.args, strict=True)]
-    return [equality(column, _key_column(ctid, at, value)) for at, column in enumerate(ctid.args)]
+    return [equality(column, _key_column(ctid, position, value)) for position, column in enumerate(ctid.args)]
 
 
 def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
@@ -82,25 +84,29 @@ def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
     if is_volatile(array):
         return [condition]
     first = ctid.args[0]
-    found = Quantified(BOOL, first, _key_column(ctid, 0, array), equality(first, first).fn, "=", False)
-    return [found, condition] if ctid.args[1:] else [found]
+    key_condition = Quantified(
+        BOOL, first, _key_column(ctid, 0, array), equality(first, first).fn, "=", all=False
+    )
+    return [key_condition, condition] if ctid.args[1:] else [key_condition]
 
 
-def _key_column(ctid: Call, at: int, tids: Expr) -> Call:
+def _key_column(ctid: Call, position: int, tids: Expr) -> Call:
     """Return one column of the key that a tid stands for, or of each key for an array."""
     assert isinstance(ctid.fn, Ctid)
     table_id = ctid.fn.space.table_id
-    type_ = ctid.args[at].type.base
+    type_ = ctid.args[position].type.base
     width = len(ctid.args)
 
-    def of_one(env: EvalContext, tid: int, *_: int) -> Any:
+    def key_value(env: EvalContext, tid: int, *_: int) -> Any:
         key = env.ctids.key_of(env.txn_time_us, table_id, tid)
-        fits = key is not None and len(key) == width and (type_.kind == "int" or type(key[at]) is not int)
-        return key[at] if key is not None and fits else None
+        fits = (
+            key is not None and len(key) == width and (type_.kind == "int" or type(key[position]) is not int)
+        )
+        return key[position] if key is not None and fits else None
 
-    def of_each(env: EvalContext, array: list[Any], *_: int) -> list[Any]:
-        return [of_one(env, tid) for tid in elements(array) if tid is not None]
+    def key_values(env: EvalContext, array: list[Any], *_: int) -> list[Any]:
+        return [key_value(env, tid) for tid in elements(array) if tid is not None]
 
-    result, fn = (array_of(type_), of_each) if tids.type.element else (type_, of_one)
-    args = tids, Const(OID, table_id), Const(INT4, at + 1)  # Calls with equal arguments count as equal.
+    result, fn = (array_of(type_), key_values) if tids.type.element else (type_, key_value)
+    args = tids, Const(OID, table_id), Const(INT4, position + 1)  # Calls with equal arguments count as equal.
     return Call(result, "ctid_key", args, fn, volatility="s", needs="session")

@@ -23,7 +23,8 @@ def _visit(node: Logical) -> Logical:
     if not isinstance(node, Filter | Join):
         return node
     return replace(
-        node, conditions=tuple(part for one in conjuncts(*node.conditions) for part in _factors(one))
+        node,
+        conditions=tuple(part for condition in conjuncts(*node.conditions) for part in _factors(condition)),
     )
 
 
@@ -37,5 +38,5 @@ def _factors(condition: Expr) -> list[Expr]:
     ]
     if not common:
         return [condition]
-    rests = [[term for term in branch if term not in common] for branch in branches]
-    return [*common, Or(BOOL, tuple(map(all_of, rests)))] if all(rests) else common
+    remainders = [[term for term in branch if term not in common] for branch in branches]
+    return [*common, Or(BOOL, tuple(map(all_of, remainders)))] if all(remainders) else common

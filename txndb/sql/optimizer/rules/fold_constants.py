@@ -36,9 +36,9 @@ def fold(expr: Expr) -> Expr:
         case Call(strict=True) if _is_null(expr):
             return Const(expr.type, None)
         case And():
-            return _connect(expr, True)
+            return _simplify_connective(expr, neutral=True)
         case Or():
-            return _as_in_list(expr) or _connect(expr, False)
+            return _as_in_list(expr) or _simplify_connective(expr, neutral=False)
         case Not(arg=Const(value=value)):
             return Const(BOOL, None if value is None else not value)
     return expr
@@ -82,19 +82,19 @@ def _as_in_list(expr: Or) -> InList | None:
     return InList(BOOL, column, tuple(items))
 
 
-def _connect(expr: And | Or, neutral: bool) -> Expr:
-    kept: list[Expr] = []
+def _simplify_connective(expr: And | Or, *, neutral: bool) -> Expr:
+    remaining: list[Expr] = []
     for arg in expr.args:
         if isinstance(arg, Const) and arg.value is not None:
             if bool(arg.value) is neutral:
                 continue
             return Const(BOOL, not neutral)
-        kept.append(arg)
-    if not kept:
+        remaining.append(arg)
+    if not remaining:
         return Const(BOOL, neutral)
-    if len(kept) == 1:
-        return kept[0]
-    return expr if len(kept) == len(expr.args) else type(expr)(BOOL, tuple(kept))
+    if len(remaining) == 1:
+        return remaining[0]
+    return expr if len(remaining) == len(expr.args) else type(expr)(BOOL, tuple(remaining))
 
 
 def fold_constants(plan: Logical) -> Logical:
@@ -109,8 +109,8 @@ def _fold_node(node: Logical) -> Logical:
         case Filter() | Join():
             return msgspec.structs.replace(node, conditions=tuple(fold(c) for c in node.conditions))
         case Scan():
-            held = tuple((column, fold(expr)) for column, expr in node.expressions)
+            index_exprs = tuple((column, fold(expr)) for column, expr in node.expressions)
             return msgspec.structs.replace(
-                node, filters=tuple(fold(f) for f in node.filters), expressions=held
+                node, filters=tuple(fold(f) for f in node.filters), expressions=index_exprs
             )
     return node

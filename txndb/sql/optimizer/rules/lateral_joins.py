@@ -38,15 +38,15 @@ def lateral_joins(plan: lo.Logical) -> lo.Logical:
 def _as_join(node: lo.Apply) -> lo.Logical | None:
     if node.kind not in ("scalar", "lateral", "lateral-left"):
         return None
-    top = lo.as_projection(node.subplan)
-    if isinstance(top.input, lo.Aggregation) and not top.input.keys:
-        return _grouped(node, top, top.input)
-    found = Correlation(node).for_join(top)
-    if found is None or (node.kind == "scalar" and not matches_once(*found)):
+    projection = lo.as_projection(node.subplan)
+    if isinstance(projection.input, lo.Aggregation) and not projection.input.keys:
+        return _as_grouped_join(node, projection, projection.input)
+    decorrelated = Correlation(node).for_join(projection)
+    if decorrelated is None or (node.kind == "scalar" and not matches_once(*decorrelated)):
         return None
-    join = _join(node, "INNER" if node.kind == "lateral" else "LEFT", *found)
+    join = _join(node, "INNER" if node.kind == "lateral" else "LEFT", *decorrelated)
     return lo.project(
-        join, node.columns, {node.columns[-1].id: top.columns[0]} if node.kind == "scalar" else None
+        join, node.columns, {node.columns[-1].id: projection.columns[0]} if node.kind == "scalar" else None
     )
 
 
@@ -54,29 +54,31 @@ def _join(node: lo.Apply, kind: lo.JoinKind, right: lo.Logical, conditions: list
     return lo.make_join(kind, node.input, right, conditions, keeps_order=has_own_order(node.input))
 
 
-def _grouped(node: lo.Apply, top: lo.Project, total: lo.Aggregation) -> lo.Logical | None:
-    """Join the input with the subquery's groups. A row without a group gets the aggregates of no rows."""
+def _as_grouped_join(
+    node: lo.Apply, projection: lo.Project, aggregation: lo.Aggregation
+) -> lo.Logical | None:
+    """Join the input with the subquery's groups. A row without a group gets the aggregates of an empty input."""
     correlation = Correlation(node)
-    found = correlation.for_join(total.input)
+    decorrelated = correlation.for_join(aggregation.input)
     if (
-        found is None
-        or any(map(correlation.is_correlated, total.aggregates))
-        or any(map(is_volatile, top.exprs))
+        decorrelated is None
+        or any(map(correlation.is_correlated, aggregation.aggregates))
+        or any(map(is_volatile, projection.exprs))
     ):
         return None
-    rows, conditions = found
+    rows, conditions = decorrelated
     pairs = [join_pair(condition, ids_of(rows)) for condition in conditions]
     sides = [pair and as_column(pair[1]) for pair in pairs]
     keys = tuple(dict.fromkeys(side for side in sides if isinstance(side, Col)))
-    groups = lo.Aggregation((*keys, *total.columns), rows, keys, total.aggregates)
-    if not all(sides) or can_fail(groups) or (node.may_fail and any(map(may_fail, top.exprs))):
+    groups = lo.Aggregation((*keys, *aggregation.columns), rows, keys, aggregation.aggregates)
+    if not all(sides) or can_fail(groups) or (node.may_fail and any(map(may_fail, projection.exprs))):
         return None
     counts: dict[int, Expr] = {
         column.id: Coalesce(column.type, (column, Const(column.type, 0)))
-        for column, call in zip(total.columns, total.aggregates, strict=True)
+        for column, call in zip(aggregation.columns, aggregation.aggregates, strict=True)
         if call.name == "count"
     }
-    made = node.columns[len(node.input.columns) :]
-    exprs = (correlation.over_input(substitute(expr, counts)) for expr in top.exprs)
-    computed = {column.id: expr for column, expr in zip(made, exprs, strict=True)}
+    result_columns = node.columns[len(node.input.columns) :]
+    exprs = (correlation.over_input(substitute(expr, counts)) for expr in projection.exprs)
+    computed = {column.id: expr for column, expr in zip(result_columns, exprs, strict=True)}
     return lo.project(_join(node, "LEFT", groups, conditions), node.columns, computed)

@@ -21,7 +21,7 @@ AGGREGATES_MAX: Final = 8
 
 
 def min_max(plan: lo.Logical) -> lo.Logical:
-    """Rewrite each aggregation without keys of which every aggregate is the end of an index."""
+    """Rewrite each aggregation without GROUP BY whose aggregates are all min or max of an indexed column."""
     return lo.transform_up(plan, _visit)
 
 
@@ -31,14 +31,14 @@ def _visit(node: lo.Logical) -> lo.Logical:
     if not isinstance(node, lo.Aggregation) or node.keys or not 0 < len(node.aggregates) <= AGGREGATES_MAX:
         return node
     ends: list[lo.Logical] = []
-    for made, call in zip(node.columns, node.aggregates, strict=True):
+    for result_column, call in zip(node.columns, node.aggregates, strict=True):
         column = _indexed_argument(call, node.input)
         if column is None:
             return node
-        rows = push(node.input, [IsTest(BOOL, column, "NULL", True)])
+        rows = push(node.input, [IsTest(BOOL, column, "NULL", negated=True)])
         order = lo.SortItem(column, descending=call.name == "max", nulls_first=call.name == "max")
         first = lo.Limit(rows.columns, lo.Sort(rows.columns, rows, (order,)), Const(INT8, 1), None)
-        ends.append(lo.Aggregation((made,), first, (), (call,)))
+        ends.append(lo.Aggregation((result_column,), first, (), (call,)))
     return reduce(lambda left, right: lo.make_join("INNER", left, right, ()), ends)
 
 
@@ -68,9 +68,9 @@ def _without_aggregation(node: lo.Apply) -> lo.Logical:
     """A scalar subquery is NULL without a row, as min and max are. So it needs no aggregation over the one row."""
     match lo.as_projection(node.subplan):
         case lo.Project(
-            columns=(made,),
+            columns=(result_column,),
             exprs=(Col(),),
             input=lo.Aggregation(keys=(), aggregates=(call,), input=lo.Limit(limit=Const(value=1)) as first),
         ) if call.name in ("min", "max") and call.filter is None and is_simple_aggregate(call):
-            return node.with_inputs((node.input, lo.Project((made,), first, call.args)))
+            return node.with_inputs((node.input, lo.Project((result_column,), first, call.args)))
     return node

@@ -19,26 +19,31 @@ def or_restrictions(plan: Logical) -> Logical:
     if isinstance(plan, Join) and plan.kind != "FULL":
         left, right = inputs
         if plan.kind in ("INNER", "RIGHT", "SEMI"):
-            left = push(left, _implied(plan, left))
+            left = push(left, _implied_conditions(plan, left))
         if plan.kind != "RIGHT":
-            right = push(right, _implied(plan, right))
+            right = push(right, _implied_conditions(plan, right))
         inputs = left, right
     return plan.with_inputs(tuple(map(or_restrictions, inputs)))
 
 
-def _implied(join: Join, side: Logical) -> list[Expr]:
+def _implied_conditions(join: Join, side: Logical) -> list[Expr]:
     ids = ids_of(side)
-    found = (_about(condition, ids) for condition in join.conditions if isinstance(condition, Or))
-    return [condition for condition in found if condition is not None and columns_of(condition)]
+    implied = (
+        _restrict_to_columns(condition, ids) for condition in join.conditions if isinstance(condition, Or)
+    )
+    return [condition for condition in implied if condition is not None and columns_of(condition)]
 
 
-def _about(condition: Expr, ids: set[int]) -> Expr | None:
+def _restrict_to_columns(condition: Expr, ids: set[int]) -> Expr | None:
     """Return a condition on the columns `ids` that follows from the given one, if there is any. Terms without
     columns stay, because they may guard the others."""
     if columns_of(condition).keys() <= ids and not may_fail(condition):
         return condition
     if not isinstance(condition, Or):
         return None
-    branches = [[one for term in conjuncts(arg) if (one := _about(term, ids))] for arg in condition.args]
+    branches = [
+        [implied for term in conjuncts(arg) if (implied := _restrict_to_columns(term, ids))]
+        for arg in condition.args
+    ]
     restricts = all(any(map(columns_of, terms)) for terms in branches)
     return Or(BOOL, tuple(map(all_of, branches))) if restricts else None

@@ -28,40 +28,48 @@ from txndb.sql.plan.logical import (
 
 def prune_columns(plan: Logical) -> Logical:
     """Prune the columns that do not contribute to the root's output."""
-    return _prune(plan, {c.id for c in plan.columns})
+    return _prune(plan, {column.id for column in plan.columns})
 
 
-def _used(exprs: Iterable[Expr]) -> set[int]:
-    return {i for e in exprs for i in columns_of(e)}
+def _used_columns(exprs: Iterable[Expr]) -> set[int]:
+    return {i for expr in exprs for i in columns_of(expr)}
 
 
 def _prune(node: Logical, needed: set[int]) -> Logical:
     match node:
         case Scan():
-            return msgspec.structs.replace(node, needed=frozenset(needed & {c.id for c in node.columns}))
+            return msgspec.structs.replace(
+                node, needed=frozenset(needed & {column.id for column in node.columns})
+            )
         case Project():
-            return _project(node, needed)
+            return _prune_projection(node, needed)
         case Aggregation():
-            return node.with_inputs((_prune(node.input, _used(exprs_of(node))),))
+            return node.with_inputs((_prune(node.input, _used_columns(exprs_of(node))),))
         case SetOp() | Shared() | Recursive():
-            return node.with_inputs(tuple(_prune(i, {c.id for c in i.columns}) for i in node.inputs()))
+            return node.with_inputs(
+                tuple(_prune(branch, {column.id for column in branch.columns}) for branch in node.inputs())
+            )
         case Apply() if _is_unread(node, needed):
             return _prune(node.input, needed)
         case Apply():
-            outer = {c.id for c, _ in node.outer}
-            read = {c.id for c in node.subplan.columns}
+            outer = {column.id for column, _ in node.outer}
+            read = {column.id for column in node.subplan.columns}
             if node.kind == "lateral" and isinstance(node.subplan, Apply):  # a group of subqueries
                 read &= needed
             subplan = _prune(node.subplan, read)
             return node.with_inputs((_prune(node.input, needed | outer), subplan))
-    below = needed | _used(exprs_of(node))
-    return node.with_inputs(tuple(_prune(one, below) for one in node.inputs()))
+    needed_below = needed | _used_columns(exprs_of(node))
+    return node.with_inputs(tuple(_prune(child, needed_below) for child in node.inputs()))
 
 
-def _project(node: Project, needed: set[int]) -> Logical:
-    kept = [(c, e) for c, e in zip(node.columns, node.exprs, strict=True) if c.id in needed or is_volatile(e)]
-    below = _prune(node.input, _used(e for _, e in kept))
-    return Project(tuple(c for c, _ in kept), below, tuple(e for _, e in kept))
+def _prune_projection(node: Project, needed: set[int]) -> Logical:
+    outputs = [
+        (column, expr)
+        for column, expr in zip(node.columns, node.exprs, strict=True)
+        if column.id in needed or is_volatile(expr)
+    ]
+    below = _prune(node.input, _used_columns(expr for _, expr in outputs))
+    return Project(tuple(column for column, _ in outputs), below, tuple(expr for _, expr in outputs))
 
 
 def _is_unread(node: Apply, needed: set[int]) -> bool:

@@ -29,15 +29,17 @@ def pull_up_projections(plan: lo.Logical) -> lo.Logical:
 def _visit(node: lo.Logical) -> lo.Logical:
     match node:
         case lo.Join():
-            return _join(node)
+            return _pull_above_join(node)
         case lo.Filter(input=lo.Project() as below) if not any(map(is_volatile, node.conditions)):
             return push(below, list(node.conditions))
         case lo.Aggregation(input=lo.Project() as below) if _only_renames(below):
-            made = below.definitions()
+            definitions = below.definitions()
             calls = tuple(
-                one for call in node.aggregates if isinstance(one := substitute(call, made), Aggregate)
+                rewritten
+                for call in node.aggregates
+                if isinstance(rewritten := substitute(call, definitions), Aggregate)
             )
-            keys = tuple(substitute(key, made) for key in node.keys)
+            keys = tuple(substitute(key, definitions) for key in node.keys)
             return replace(node, input=below.input, keys=keys, aggregates=calls)
     return node
 
@@ -46,22 +48,24 @@ def _only_renames(node: lo.Project) -> bool:
     return all(isinstance(expr, Col) for expr in node.exprs)
 
 
-def _join(node: lo.Join) -> lo.Logical:
-    for at, side in enumerate(node.inputs()):
-        if isinstance(side, lo.Project) and _may_move(node, side, is_left=at == 0):
-            made = side.definitions()
-            conditions = [substitute(condition, made) for condition in node.conditions]
-            return _merged(lo.project(_join_below(node, at, side.input, conditions), node.columns, made))
-        if isinstance(side, lo.Apply) and _subquery_may_move(node, side, is_left=at == 0):
-            below = _join_below(node, at, side.input, node.conditions)
+def _pull_above_join(node: lo.Join) -> lo.Logical:
+    for side_index, side in enumerate(node.inputs()):
+        if isinstance(side, lo.Project) and _may_move(node, side, is_left=side_index == 0):
+            definitions = side.definitions()
+            conditions = [substitute(condition, definitions) for condition in node.conditions]
+            return _merge_projections(
+                lo.project(_join_below(node, side_index, side.input, conditions), node.columns, definitions)
+            )
+        if isinstance(side, lo.Apply) and _subquery_may_move(node, side, is_left=side_index == 0):
+            below = _join_below(node, side_index, side.input, node.conditions)
             return lo.project(side.with_inputs((below, side.subplan)), node.columns)
     return node
 
 
-def _join_below(node: lo.Join, at: int, side: lo.Logical, conditions: Sequence[Expr]) -> lo.Logical:
-    """Return the join with `side` as its input number `at`, and with what can move pulled above it."""
-    left, right = (side, node.right) if at == 0 else (node.left, side)
-    return _join(lo.make_join(node.kind, left, right, conditions, keeps_order=node.keeps_order))
+def _join_below(node: lo.Join, side_index: int, side: lo.Logical, conditions: Sequence[Expr]) -> lo.Logical:
+    """Replace one input of a join with `side`, and pull the projections of the new join above it."""
+    left, right = (side, node.right) if side_index == 0 else (node.left, side)
+    return _pull_above_join(lo.make_join(node.kind, left, right, conditions, keeps_order=node.keeps_order))
 
 
 def _is_movable_subquery(node: lo.Logical) -> bool:
@@ -71,9 +75,9 @@ def _is_movable_subquery(node: lo.Logical) -> bool:
 
 
 def _subquery_may_move(join: lo.Join, side: lo.Apply, *, is_left: bool) -> bool:
-    is_output_as_it_is = join.kind not in ("FULL", "RIGHT") if is_left else join.kind in ("INNER", "RIGHT")
+    is_preserved = join.kind not in ("FULL", "RIGHT") if is_left else join.kind in ("INNER", "RIGHT")
     is_read = any(side.columns[-1].id in columns_of(condition) for condition in join.conditions)
-    return is_output_as_it_is and not is_read and _is_movable_subquery(side)
+    return is_preserved and not is_read and _is_movable_subquery(side)
 
 
 def _may_move(join: lo.Join, side: lo.Project, *, is_left: bool) -> bool:
@@ -81,21 +85,28 @@ def _may_move(join: lo.Join, side: lo.Project, *, is_left: bool) -> bool:
     has_tables |= _is_movable_subquery(side.input)
     if join.kind in ("FULL", "RIGHT" if is_left else "LEFT") or not has_tables:
         return _only_renames(side)
-    made = side.definitions()
-    read = (made[i] for condition in join.conditions for i in columns_of(condition) if i in made)
+    definitions = side.definitions()
+    read_exprs = (
+        definitions[column_id]
+        for condition in join.conditions
+        for column_id in columns_of(condition)
+        if column_id in definitions
+    )
     # In another join order, a condition might meet rows that the joins below would have removed.
     return not any(map(is_volatile, side.exprs)) and (
-        isinstance(side.input, lo.Scan) or not any(map(may_fail, read))
+        isinstance(side.input, lo.Scan) or not any(map(may_fail, read_exprs))
     )
 
 
-def _merged(node: lo.Project) -> lo.Project:
+def _merge_projections(node: lo.Project) -> lo.Project:
     """Merge two projections if that repeats no computation."""
     below = node.input
     if not isinstance(below, lo.Project):
         return node
-    made = below.definitions()
+    definitions = below.definitions()
     computed = (expr for expr in node.exprs if not isinstance(expr, Col))
-    if all(isinstance(made[i], Col) for expr in computed for i in columns_of(expr)):
-        return lo.Project(node.columns, below.input, tuple(substitute(expr, made) for expr in node.exprs))
+    if all(isinstance(definitions[column_id], Col) for expr in computed for column_id in columns_of(expr)):
+        return lo.Project(
+            node.columns, below.input, tuple(substitute(expr, definitions) for expr in node.exprs)
+        )
     return node

@@ -44,21 +44,21 @@ def push_filters(plan: Logical) -> Logical:
     return transform_up(plan, _visit)
 
 
-def _barrier(node: Barrier, conditions: list[Expr]) -> Logical:
-    first = []
-    down = []
-    stay = []
+def _push_below_barrier(node: Barrier, conditions: list[Expr]) -> Logical:
+    one_time = []
+    pushed = []
+    remaining = []
     for condition in conditions:
         if not columns_of(condition) and not is_volatile(condition):
-            first.append(condition)
+            one_time.append(condition)
         elif is_leakproof(condition):
-            down.append(condition)
+            pushed.append(condition)
         elif (bound := computed_bound(condition)) is not None:
-            first.append(Call(BOOL, "computed", (bound,), lambda _: True, strict=False, volatility="s"))
-            down.append(condition)
+            one_time.append(Call(BOOL, "computed", (bound,), lambda _: True, strict=False, volatility="s"))
+            pushed.append(condition)
         else:
-            stay.append(condition)
-    return filtered(filtered(node.with_inputs((push(node.input, down),)), first), stay)
+            remaining.append(condition)
+    return filtered(filtered(node.with_inputs((push(node.input, pushed),)), one_time), remaining)
 
 
 def _visit(node: Logical) -> Logical:
@@ -81,54 +81,65 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
         return node
     match node:
         case Scan():
-            down, stay = split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
-            return filtered(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
+            pushed, remaining = split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
+            return filtered(msgspec.structs.replace(node, filters=(*node.filters, *pushed)), remaining)
         case Filter():
             return push(node.input, [*conjuncts(*node.conditions), *conditions])
         case Barrier():
-            return _barrier(node, conditions)
+            return _push_below_barrier(node, conditions)
         case Project():
-            return _project(node, conditions)
+            return _push_below_projection(node, conditions)
         case Join():
             return push_at_join(node, conditions)
         case Apply():
-            return _apply(node, conditions)
+            return _push_below_apply(node, conditions)
         case Aggregation():
-            return _aggregation(node, conditions)
+            return _push_below_aggregation(node, conditions)
         case Window():
-            return _below_keys(node, node.calls[0].partition, conditions)
+            return _push_key_conditions(node, node.calls[0].partition, conditions)
         case Sort():
             return node.with_inputs((push(node.input, conditions),))
         case Distinct():
-            return _below_keys(node, node.on or node.columns, conditions)
+            return _push_key_conditions(node, node.on or node.columns, conditions)
         case SetOp():
-            return _set_operation(node, conditions)
+            return _push_into_branches(node, conditions)
     return filtered(node, conditions)
 
 
-def _project(node: Project, conditions: list[Expr]) -> Logical:
-    made = node.definitions()
-    stay, down = split(conditions, lambda c: any(is_volatile(made[i]) for i in columns_of(c) if i in made))
-    return filtered(node.with_inputs((push(node.input, [substitute(c, made) for c in down]),)), stay)
+def _push_below_projection(node: Project, conditions: list[Expr]) -> Logical:
+    definitions = node.definitions()
+    remaining, pushed = split(
+        conditions,
+        lambda condition: any(is_volatile(definitions[i]) for i in columns_of(condition) if i in definitions),
+    )
+    return filtered(
+        node.with_inputs((push(node.input, [substitute(condition, definitions) for condition in pushed]),)),
+        remaining,
+    )
 
 
-def _apply(node: Apply, conditions: list[Expr]) -> Logical:
+def _push_below_apply(node: Apply, conditions: list[Expr]) -> Logical:
     below = {c.id for c in node.input.columns}
-    down, stay = split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
+    pushed, remaining = split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
     if node.param is not None and not _calls_volatile(node.subplan):
-        made = node.columns[-1]
-        value = Param(made.type, node.param)
-        early, stay = split(stay, lambda c: _compares(c, made, below))
+        result_column = node.columns[-1]
+        value = Param(result_column.type, node.param)
+        early, remaining = split(remaining, lambda c: _relates_result_to_input(c, result_column, below))
         if early:
-            down += [substitute(condition, {made.id: value}) for condition in early]
+            pushed += [substitute(condition, {result_column.id: value}) for condition in early]
             node = msgspec.structs.replace(node, first=True)
-    return filtered(node.with_inputs((push(node.input, down), node.subplan)), stay)
+    return filtered(node.with_inputs((push(node.input, pushed), node.subplan)), remaining)
 
 
-def _compares(condition: Expr, made: Col, below: set[int]) -> bool:
+def _relates_result_to_input(condition: Expr, result_column: Col, below: set[int]) -> bool:
     """Whether a condition relates the subquery's value to columns of the input."""
     used = columns_of(condition).keys()
-    return made.id in used and len(used) > 1 and used <= {made.id, *below} and not is_volatile(condition)
+    return (
+        result_column.id in used
+        and len(used) > 1
+        and used <= {result_column.id, *below}
+        and not is_volatile(condition)
+    )
 
 
 def _calls_volatile(plan: Logical) -> bool:
@@ -152,20 +163,20 @@ def _only_compares(expr: Expr, ids: set[int]) -> bool:
     return all((compares and isinstance(arg, Col)) or _only_compares(arg, ids) for arg in expr.children())
 
 
-def _aggregation(node: Aggregation, conditions: list[Expr]) -> Logical:
+def _push_below_aggregation(node: Aggregation, conditions: list[Expr]) -> Logical:
     keys = {c.id: e for c, e in zip(node.columns, node.keys, strict=False) if not is_volatile(e)}
-    down, stay = split(conditions, lambda c: bool(columns_of(c)) and _treats_equals_alike(c, keys))
-    return filtered(node.with_inputs((push(node.input, [substitute(c, keys) for c in down]),)), stay)
+    pushed, remaining = split(conditions, lambda c: bool(columns_of(c)) and _treats_equals_alike(c, keys))
+    return filtered(node.with_inputs((push(node.input, [substitute(c, keys) for c in pushed]),)), remaining)
 
 
-def _below_keys(node: Window | Distinct, keys: Sequence[Expr], conditions: list[Expr]) -> Logical:
+def _push_key_conditions(node: Window | Distinct, keys: Sequence[Expr], conditions: list[Expr]) -> Logical:
     """Push down the conditions on the keys of PARTITION BY or DISTINCT, which remove whole groups."""
     ids = {key.id for key in keys if isinstance(key, Col)}
-    down, stay = split(conditions, lambda c: bool(columns_of(c)) and _treats_equals_alike(c, ids))
-    return filtered(node.with_inputs((push(node.input, down),)), stay)
+    pushed, remaining = split(conditions, lambda c: bool(columns_of(c)) and _treats_equals_alike(c, ids))
+    return filtered(node.with_inputs((push(node.input, pushed),)), remaining)
 
 
-def _set_operation(node: SetOp, conditions: list[Expr]) -> Logical:
+def _push_into_branches(node: SetOp, conditions: list[Expr]) -> Logical:
     """Push conditions into both branches. One that may fail must not meet the rows that INTERSECT or EXCEPT removes."""
     ids = {column.id for column in node.columns}
 
@@ -174,12 +185,14 @@ def _set_operation(node: SetOp, conditions: list[Expr]) -> Logical:
             return not is_volatile(condition)
         return _treats_equals_alike(condition, ids) and (node.op == "UNION" or not may_fail(condition))
 
-    down, stay = split(conditions, lambda c: bool(columns_of(c)) and moves(c))
+    pushed, remaining = split(conditions, lambda c: bool(columns_of(c)) and moves(c))
     branches = []
     for branch in node.inputs():
-        own = {mine.id: theirs for mine, theirs in zip(node.columns, branch.columns, strict=True)}
-        branches.append(push(branch, [substitute(condition, own) for condition in down]))
-    return filtered(node.with_inputs(tuple(branches)), stay)
+        branch_columns = {
+            output.id: source for output, source in zip(node.columns, branch.columns, strict=True)
+        }
+        branches.append(push(branch, [substitute(condition, branch_columns) for condition in pushed]))
+    return filtered(node.with_inputs(tuple(branches)), remaining)
 
 
 def push_at_join(node: Join, above: list[Expr]) -> Logical:
@@ -188,20 +201,20 @@ def push_at_join(node: Join, above: list[Expr]) -> Logical:
     right_ids = {c.id for c in node.right.columns}
     to_left: list[Expr] = []
     to_right: list[Expr] = []
-    own: list[Expr] = []
-    stay: list[Expr] = []
+    join_conditions: list[Expr] = []
+    remaining: list[Expr] = []
     for condition in above:
         used = columns_of(condition).keys()
         if is_volatile(condition):
-            stay.append(condition)
+            remaining.append(condition)
         elif used <= left_ids and used and node.kind in ("INNER", "LEFT", "SEMI", "ANTI"):
             to_left.append(condition)
         elif used <= right_ids and used and node.kind in ("INNER", "RIGHT"):
             to_right.append(condition)
         elif node.kind == "INNER" and used:
-            own.append(condition)
+            join_conditions.append(condition)
         else:
-            stay.append(condition)
+            remaining.append(condition)
     for condition in conjuncts(*node.conditions):
         used = columns_of(condition).keys()
         if used and used <= left_ids and node.kind in ("INNER", "RIGHT", "SEMI"):
@@ -209,7 +222,9 @@ def push_at_join(node: Join, above: list[Expr]) -> Logical:
         elif used and used <= right_ids and node.kind in ("INNER", "LEFT", "SEMI", "ANTI"):
             to_right.append(condition)
         else:
-            own.append(condition)
+            join_conditions.append(condition)
     left = push(node.left, to_left)
     right = push(node.right, to_right)
-    return filtered(msgspec.structs.replace(node, left=left, right=right, conditions=tuple(own)), stay)
+    return filtered(
+        msgspec.structs.replace(node, left=left, right=right, conditions=tuple(join_conditions)), remaining
+    )

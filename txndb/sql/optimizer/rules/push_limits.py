@@ -20,7 +20,7 @@ from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Param, columns_of, is_volatile, walk
 
 KEY_NODES_MAX: Final = 200
-"""Each projection that a sort passes may multiply the size of its keys."""
+"""The size limit of sort keys, which may multiply with each projection that the sort moves below."""
 
 
 def push_limits(plan: lo.Logical) -> lo.Logical:
@@ -42,24 +42,30 @@ def _visit(node: lo.Logical) -> lo.Logical:
 
 def _push(limit: lo.Limit, items: tuple[lo.SortItem, ...], node: lo.Logical) -> lo.Logical:
     """Return the plan of `node`, sorted by `items` and limited."""
-    read = {i for item in items for i in columns_of(item.expr)}
+    sort_column_ids = {i for item in items for i in columns_of(item.expr)}
     match node:
         case lo.Project() if not any(map(is_volatile, node.exprs)):
-            made = node.definitions()
-            lower = tuple(replace(item, expr=substitute(item.expr, made)) for item in items)
-            if sum(1 for item in lower for _ in walk(item.expr)) <= KEY_NODES_MAX:
-                return node.with_inputs((_push(limit, lower, node.input),))
+            definitions = node.definitions()
+            input_items = tuple(replace(item, expr=substitute(item.expr, definitions)) for item in items)
+            if sum(1 for item in input_items for _ in walk(item.expr)) <= KEY_NODES_MAX:
+                return node.with_inputs((_push(limit, input_items, node.input),))
         case lo.Apply(param=int(param)) if (
-            items and is_distance(items[0].expr) and node.columns[-1].id in read
+            items and is_distance(items[0].expr) and node.columns[-1].id in sort_column_ids
         ):
             if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
-                made = {node.columns[-1].id: Param(node.columns[-1].type, param)}
-                lower = tuple(replace(item, expr=substitute(item.expr, made)) for item in items)
-                return replace(node, first=True).with_inputs((_push(limit, lower, node.input), node.subplan))
-        case lo.Apply(first=False) if not node.kind.startswith("lateral") and read <= ids_of(node.input):
+                definitions = {node.columns[-1].id: Param(node.columns[-1].type, param)}
+                input_items = tuple(replace(item, expr=substitute(item.expr, definitions)) for item in items)
+                return replace(node, first=True).with_inputs(
+                    (_push(limit, input_items, node.input), node.subplan)
+                )
+        case lo.Apply(first=False) if not node.kind.startswith("lateral") and sort_column_ids <= ids_of(
+            node.input
+        ):
             if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
                 return node.with_inputs((_push(limit, items, node.input), node.subplan))
-        case lo.Join(kind="LEFT") if read <= ids_of(node.left) and matches_once(node.right, node.conditions):
+        case lo.Join(kind="LEFT") if sort_column_ids <= ids_of(node.left) and matches_once(
+            node.right, node.conditions
+        ):
             if not lo.is_volatile_plan(node) and not has_locks(node.right):
                 left = _push(limit, items, node.left)
                 return lo.make_join(

@@ -22,7 +22,9 @@ def _visit(node: lo.Logical, needed: set[int]) -> lo.Logical:
     if isinstance(node, lo.Join) and _is_needless(node, needed):
         return _visit(node.left, needed)
     needed = needed.union(*map(columns_of, lo.exprs_of(node)))
-    inputs = tuple(_visit(one, ids_of(one) if _reads_whole(node, one) else needed) for one in node.inputs())
+    inputs = tuple(
+        _visit(child, ids_of(child) if _reads_whole(node, child) else needed) for child in node.inputs()
+    )
     return (
         node if all(a is b for a, b in zip(inputs, node.inputs(), strict=True)) else node.with_inputs(inputs)
     )

@@ -51,25 +51,25 @@ def semi_joins(plan: lo.Logical) -> lo.Logical:
 
 
 def _as_join(node: lo.Apply, condition: Expr) -> lo.Join | None:
-    made = node.columns[-1]
+    result_column = node.columns[-1]
     negated = isinstance(condition, Not)
     test = condition.arg if isinstance(condition, Not) else condition
-    found = None
+    decorrelated = None
     match test:
-        case Col() if test == made and node.kind == "exists":
-            found = _exists(node)
-        case InSet(members=members) if members == made and not negated:
-            found = _in(node, test.arg)
-        case Call(name="has row", args=(members, row)) if members == made and not negated:
-            found = _in(node, row)
-    if found is None:
+        case Col() if test == result_column and node.kind == "exists":
+            decorrelated = _decorrelate_exists(node)
+        case InSet(members=members) if members == result_column and not negated:
+            decorrelated = _decorrelate_in(node, test.arg)
+        case Call(name="has row", args=(members, row)) if members == result_column and not negated:
+            decorrelated = _decorrelate_in(node, row)
+    if decorrelated is None:
         return None
-    right, conditions = found
+    right, conditions = decorrelated
     kind: lo.JoinKind = "ANTI" if negated else "SEMI"
     return lo.make_join(kind, node.input, right, conditions, keeps_order=has_own_order(node.input))
 
 
-def _exists(node: lo.Apply) -> tuple[lo.Logical, list[Expr]] | None:
+def _decorrelate_exists(node: lo.Apply) -> tuple[lo.Logical, list[Expr]] | None:
     rows = node.subplan
     if lo.is_volatile_plan(rows):
         return None
@@ -81,7 +81,7 @@ def _exists(node: lo.Apply) -> tuple[lo.Logical, list[Expr]] | None:
     return Correlation(node).for_join(rows)
 
 
-def _in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]] | None:
+def _decorrelate_in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]] | None:
     rows = node.subplan
     field = node.subplan.columns[0]
     if is_volatile(value) or not columns_of(value).keys() <= ids_of(node.input):
@@ -105,10 +105,11 @@ def _in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]] | None:
     if not node.outer:
         # A subquery that locks rows must run whole, which its LIMIT ensures.
         return (rows, equalities) if not has_locks(rows) or _is_limited(rows) else None
-    found = Correlation(node).for_join(rows)
-    return (
-        None if found is None or any(may_fail(b) for _, b in pairs) else (found[0], [*equalities, *found[1]])
-    )
+    decorrelated = Correlation(node).for_join(rows)
+    if decorrelated is None or any(may_fail(b) for _, b in pairs):
+        return None
+    inner, conditions = decorrelated
+    return inner, [*equalities, *conditions]
 
 
 def _is_limited(node: lo.Logical) -> bool:

@@ -43,17 +43,26 @@ def _reduce(node: lo.Logical, above: list[Expr]) -> lo.Logical:
     elif isinstance(node, lo.Join):
         if node.kind in ("LEFT", "RIGHT", "FULL") and (kind := _reduced_kind(node, above)) != node.kind:
             node = replace(node, kind=kind)
-        own = list(node.conditions)
-        below = [
-            above + own if node.kind in ("INNER", "SEMI") else own if node.kind == "RIGHT" else [],
-            above + own if node.kind == "INNER" else own if node.kind in ("LEFT", "SEMI", "ANTI") else [],
-        ]
-        if node.kind in ("LEFT", "ANTI", "RIGHT"):
-            below[node.kind == "RIGHT"] = above
-    inputs = tuple(_reduce(one, conditions) for one, conditions in zip(node.inputs(), below, strict=True))
+        below = _conditions_for_inputs(node, above)
+    inputs = tuple(_reduce(child, conditions) for child, conditions in zip(node.inputs(), below, strict=True))
     return (
         node if all(a is b for a, b in zip(inputs, node.inputs(), strict=True)) else node.with_inputs(inputs)
     )
+
+
+def _conditions_for_inputs(join: lo.Join, above: list[Expr]) -> list[list[Expr]]:
+    """Return the conditions that a left row and a right row must satisfy to affect the result."""
+    join_conditions = list(join.conditions)
+    match join.kind:
+        case "INNER":
+            return [above + join_conditions, above + join_conditions]
+        case "SEMI":
+            return [above + join_conditions, join_conditions]
+        case "LEFT" | "ANTI":
+            return [above, join_conditions]
+        case "RIGHT":
+            return [join_conditions, above]
+    return [[], []]
 
 
 def _reduced_kind(join: lo.Join, above: list[Expr]) -> lo.JoinKind:
@@ -86,7 +95,10 @@ def _means_no_match(condition: Expr, join: lo.Join) -> bool:
             right = join.right
             if isinstance(right, lo.Scan) and right.child_scans is None:
                 columns = by_position(right)
-                if any(one.not_null and columns[one.position] == column for one in right.table.columns):
+                if any(
+                    descriptor.not_null and columns[descriptor.position] == column
+                    for descriptor in right.table.columns
+                ):
                     return True
-            return any(rejects_null(one, {column.id}) for one in join.conditions)
+            return any(rejects_null(term, {column.id}) for term in join.conditions)
     return False

@@ -21,55 +21,69 @@ def transitive_equalities(plan: lo.Logical) -> lo.Logical:
     inputs = plan.inputs()
     if isinstance(plan, lo.Join) and plan.kind != "FULL":
         left, right = inputs
-        pairs = _pairs(plan)
+        pairs = _equated_columns(plan)
         if plan.kind != "RIGHT":
-            right = _carry(left, right, pairs)
+            right = _propagate_constants(left, right, pairs)
         if plan.kind in ("INNER", "RIGHT", "SEMI"):
-            left = _carry(right, left, [(b, a) for a, b in pairs])
+            left = _propagate_constants(right, left, [(b, a) for a, b in pairs])
         inputs = left, right
     return plan.with_inputs(tuple(map(transitive_equalities, inputs)))
 
 
-def _pairs(join: lo.Join) -> list[Pair]:
+def _equated_columns(join: lo.Join) -> list[Pair]:
     """Return the left and right columns that the join equates."""
     ids = ids_of(join.right)
     sides = (map(as_column, pair) for condition in join.conditions if (pair := join_pair(condition, ids)))
     return [(a, b) for a, b in sides if a is not None and b is not None]
 
 
-def _carry(source: lo.Logical, target: lo.Logical, pairs: list[Pair]) -> lo.Logical:
-    known = _constants(source) if pairs else {}
-    implied = [(b, known[a.id]) for a, b in pairs if a.id in known and sorts_alike(b.type, known[a.id].type)]
-    present = _stated(target) if implied else set()
+def _propagate_constants(source: lo.Logical, target: lo.Logical, pairs: list[Pair]) -> lo.Logical:
+    constants = _constants(source) if pairs else {}
+    implied = [
+        (b, constants[a.id])
+        for a, b in pairs
+        if a.id in constants and sorts_alike(b.type, constants[a.id].type)
+    ]
+    present = _already_constant(target) if implied else set()
     return push(target, [equality(b, value) for b, value in implied if b.id not in present])
 
 
-def _stated(node: lo.Logical) -> set[int]:
+def _already_constant(node: lo.Logical) -> set[int]:
     """Return the columns that a scan or filter of the plan equates with a constant."""
-    parts = (one for one in lo.walk_plan(node) if isinstance(one, lo.Scan | lo.Filter))
-    return {i for one in parts for i in constant_columns(lo.exprs_of(one))}
+    parts = (operator for operator in lo.walk_plan(node) if isinstance(operator, lo.Scan | lo.Filter))
+    return {column_id for operator in parts for column_id in constant_columns(lo.exprs_of(operator))}
 
 
 def _constants(node: lo.Logical) -> dict[int, Expr]:
     """Return the value that a column has in all rows, by the column's id. The value can be computed above the plan."""
     match node:
         case lo.Scan():
-            return {i: value for i, value in constant_columns(node.filters).items() if not may_fail(value)}
+            return {
+                column_id: value
+                for column_id, value in constant_columns(node.filters).items()
+                if not may_fail(value)
+            }
         case lo.Filter() | lo.Barrier() | lo.Sort() | lo.Limit() | lo.Distinct() | lo.Window():
             return _constants(node.input)
         case lo.Apply(first=False):
             return _constants(node.input)
         case lo.Project() | lo.Aggregation():
             below = _constants(node.input)
-            made = zip(node.columns, node.exprs if isinstance(node, lo.Project) else node.keys, strict=False)
-            return {column.id: below[e.id] for column, e in made if isinstance(e, Col) and e.id in below}
+            definitions = zip(
+                node.columns, node.exprs if isinstance(node, lo.Project) else node.keys, strict=False
+            )
+            return {
+                column.id: below[expr.id]
+                for column, expr in definitions
+                if isinstance(expr, Col) and expr.id in below
+            }
         case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
             return _constants(node.left)
         case lo.Join(kind="INNER"):
-            known = _constants(node.left) | _constants(node.right)
-            for pair in _pairs(node) if known else ():
+            constants = _constants(node.left) | _constants(node.right)
+            for pair in _equated_columns(node) if constants else ():
                 for a, b in (pair, pair[::-1]):
-                    if a.id in known:
-                        known.setdefault(b.id, known[a.id])
-            return known
+                    if a.id in constants:
+                        constants.setdefault(b.id, constants[a.id])
+            return constants
     return {}
