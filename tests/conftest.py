@@ -1,4 +1,4 @@
-"""What tests of several packages stand on: a throw-away PostgreSQL 15, the model of every answer SQL gives."""
+"""Pytest configuration and fixtures for the whole suite, including a temporary PostgreSQL 15 to compare with."""
 
 from __future__ import annotations
 
@@ -14,34 +14,43 @@ from tests.support.postgres.server import POSTGRES_BIN, temporary_postgres
 
 
 def pytest_configure() -> None:
-    """Let Ctrl-C reach what tests start: a shell's background jobs ignore it, and their children with them."""
+    """Configure SIGINT, garbage collection and Hypothesis.
+
+    A shell's background job ignores SIGINT, and its children inherit that. Restoring the handler lets tests interrupt
+    the processes that they start.
+    """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     gc.set_threshold(50_000)  # as in a node
-    # How long one example takes says how busy the machine is; whole tests have their bound.
+    # A deadline per example would fail on a busy machine. Each test has an overall timeout instead.
     settings.register_profile("suite", deadline=None, suppress_health_check=[HealthCheck.too_slow])
     settings.load_profile("suite")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """What starts processes comes first: it waits beside what computes, and nothing long is left for the end."""
+    """Run tests that start processes first, so that their waits overlap with CPU-bound tests and do not delay the
+    end.
+    """
     items.sort(key=lambda item: item.get_closest_marker("process") is None)
 
 
 def pytest_collection_finish() -> None:
-    """Hypothesis's first run asks the collector who holds its generator, and would not be told of what is frozen."""
+    """Run Hypothesis once before `gc.freeze()`.
+
+    Its first run looks for references to its random generator, and the garbage collector omits frozen objects.
+    """
     given(strategies.none())(lambda _: None)()
 
 
 @pytest.fixture(autouse=True, scope="module")
-def older_objects_are_frozen() -> None:
-    """Simulated worlds collect garbage often: what other tests have imported or cached need not be looked at."""
+def freeze_existing_objects() -> None:
+    """Exclude existing objects from garbage collection, which simulated clusters run often."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.fixture(autouse=True)
-def no_world_is_left() -> Iterator[None]:
-    """Simulated clusters end with the test that made them, and the rules that they were without are back."""
+def dispose_simulated_clusters() -> Iterator[None]:
+    """After each test, dispose of its simulated clusters and restore any protocol rules that they disabled."""
     yield
     worlds = sys.modules.get("tests.support.cluster.lease_world")
     if worlds is not None:
@@ -49,7 +58,7 @@ def no_world_is_left() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def ctrl_c_still_works() -> Iterator[None]:
+def check_sigint_handler() -> Iterator[None]:
     """Fail a test that leaves its own SIGINT handler behind, because a later test that sends SIGINT would hang."""
     yield
     left = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -58,7 +67,7 @@ def ctrl_c_still_works() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def postgres_url() -> Iterator[str]:
-    """A PostgreSQL of this test process; skips where it is not installed."""
+    """Yield the URL of a PostgreSQL server private to this test process. Skip the test if it is not installed."""
     if not (POSTGRES_BIN / "initdb").exists():
         pytest.skip("PostgreSQL 15 is not installed (Debian: postgresql-15)")
     with temporary_postgres() as url:

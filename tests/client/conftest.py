@@ -1,4 +1,4 @@
-"""The databases the driver is tested against: embedded, a node of its own process, and PostgreSQL where installed."""
+"""Fixtures for the databases that the driver is tested against: embedded, a node process, and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from txndb.client import Connection, connect
 
 @pytest.fixture(scope="session")
 def embedded() -> Iterator[Connect]:
-    """A database in this process."""
+    """Yield a function that connects to a shared embedded database."""
     with connect(autocommit=True) as first:
 
         def connect_embedded(autocommit: bool = False) -> Connection:
-            made = first.clone()
-            made.autocommit = autocommit
-            return made
+            connection = first.clone()
+            connection.autocommit = autocommit
+            return connection
 
         yield connect_embedded
 
@@ -33,7 +33,7 @@ def _by_url(url: str) -> Connect:
 
 @pytest.fixture(params=["embedded", pytest.param("node", marks=pytest.mark.process), "postgres"])
 def database(request: pytest.FixtureRequest) -> Iterator[Connect]:
-    """Opens connections to one database and leaves it without the test's tables."""
+    """Yield a function that connects to the database under test. Afterwards, drop the tables that tests create."""
     if request.param == "embedded":
         opener: Connect = request.getfixturevalue("embedded")
     else:

@@ -1,4 +1,4 @@
-"""The driver for asyncio: what it does not share with the blocking one, which is how it waits and is interrupted."""
+"""Tests of the asyncio driver, mainly of waiting and cancellation, where it differs from the blocking driver."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ async def value(conn: aio.Connection, sql: str, *parameters: object) -> Any:
     return (await (await conn.execute(sql, parameters or None)).fetchall())[0][0]
 
 
-async def hanging(server: Serving, conn: aio.Connection) -> asyncio.Task[Any]:
+async def start_hanging_query(server: Serving, conn: aio.Connection) -> asyncio.Task[Any]:
     task = asyncio.create_task(conn.execute("SELECT hang()"))
     await asyncio.to_thread(server.call, lambda: server.sessions[0].hanging.wait())
     return task
 
 
-def test_it_has_the_names_of_the_other_driver() -> None:
+def test_async_driver_has_the_same_public_names_as_the_blocking_driver() -> None:
     assert aio.__all__ == blocking.__all__
     for ours, theirs in ((aio.Connection, blocking.Connection), (aio.Cursor, blocking.Cursor)):
         assert {name for name in dir(theirs) if name[0] != "_"} - set(dir(ours)) <= {"next"}
 
 
 @on_a_loop
-async def test_statements_copy_and_notifications_of_an_embedded_database() -> None:
+async def test_queries_copy_and_notifications_work_on_an_embedded_database() -> None:
     async def chunks() -> AsyncIterator[bytes]:
         yield b"9\tnine\n"
 
@@ -58,7 +58,7 @@ async def test_statements_copy_and_notifications_of_an_embedded_database() -> No
 
 
 @on_a_loop
-async def test_transactions_that_lose_are_replayed() -> None:
+async def test_transaction_decorator_retries_after_a_conflict() -> None:
     both_have_read = asyncio.Barrier(2)
     attempts = []
 
@@ -76,14 +76,14 @@ async def test_transactions_that_lose_are_replayed() -> None:
         assert await value(one, "SELECT balance FROM account") == 11
         assert len(attempts) > 2
         _, second = await asyncio.gather(add(one, 1), add(one, 1), return_exceptions=True)
-        assert isinstance(second, aio.ProgrammingError), "two tasks do not share one transaction"
+        assert isinstance(second, aio.ProgrammingError), "two tasks must not share a transaction"
 
 
 @on_a_loop
-async def test_a_cancelled_task_ends_its_statement_and_leaves_the_conversation_in_step() -> None:
+async def test_cancelling_a_task_cancels_its_statement_and_keeps_the_connection_usable() -> None:
     with serving() as server:
         async with await aio.connect(server.url, autocommit=True) as conn:
-            task = await hanging(server, conn)
+            task = await start_hanging_query(server, conn)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -93,10 +93,10 @@ async def test_a_cancelled_task_ends_its_statement_and_leaves_the_conversation_i
 
 @pytest.mark.parametrize(("how", "sqlstate"), [("cancel", "57014"), ("close", "08006")])
 @on_a_loop
-async def test_another_task_ends_the_wait(how: str, sqlstate: str) -> None:
+async def test_cancel_or_close_from_another_task_interrupts_a_statement(how: str, sqlstate: str) -> None:
     with serving() as server:
         async with await aio.connect(server.url, autocommit=True) as conn:
-            task = await hanging(server, conn)
+            task = await start_hanging_query(server, conn)
             await getattr(conn, how)()
             with pytest.raises(aio.OperationalError) as caught:
                 await task
@@ -104,7 +104,7 @@ async def test_another_task_ends_the_wait(how: str, sqlstate: str) -> None:
 
 
 @on_a_loop
-async def test_hosts_take_over_and_a_lost_commit_is_not_replayed() -> None:
+async def test_connection_fails_over_but_does_not_retry_a_commit_with_unknown_outcome() -> None:
     with serving() as one, serving() as two, serving() as three:
         async with await aio.connect(url_of(free_port(), one.port, two.port, three.port)) as conn:
             one.sessions[0].hang_on = "COMMIT"

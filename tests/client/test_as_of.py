@@ -1,11 +1,11 @@
-"""Reading the past: the catalog is bound as of the snapshot (rule S2)."""
+"""AS OF SYSTEM TIME reads the catalog at the snapshot's timestamp too (rule S2)."""
 
 from __future__ import annotations
 
 import txndb
 
 
-def test_s2_the_catalog_of_a_read_in_the_past_is_that_of_its_time() -> None:
+def test_historical_query_uses_the_schema_at_its_timestamp() -> None:
     with txndb.connect(":memory:") as connection:
         connection.autocommit = True
         cursor = connection.cursor()

@@ -1,4 +1,4 @@
-"""Connecting as libpq does and with libpq, and going on when a peer is gone."""
+"""Tests of compatibility with libpq and its connection parameters, and of detecting dead peers."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from txndb.client.target import parse_target
 from txndb.testing.cluster import free_port
 
 
-def test_a_vanished_peer_is_noticed_and_a_slow_one_is_not() -> None:
+def test_dead_peer_is_detected_but_a_slow_peer_stays_connected() -> None:
     alone = ["unshare", "--map-root-user", "--net"]
     if not shutil.which("unshare") or subprocess.run([*alone, "ip", "link"], capture_output=True).returncode:
-        pytest.skip("no network namespaces here")
+        pytest.skip("network namespaces are not available")
     command = [*alone, sys.executable, "-m", "tests.client.vanishing"]
     printed = subprocess.check_output(command, cwd=Path(__file__).parents[2], timeout=120)
     assert set(json.loads(printed)) == {"held up", "asking", "awaiting", "node"}
@@ -33,19 +33,19 @@ def test_a_vanished_peer_is_noticed_and_a_slow_one_is_not() -> None:
 
 @pytest.mark.process
 @pytest.mark.skipif(psycopg.pq.version() < 180000, reason="needs libpq 18")
-def test_libpq_is_talked_down_from_its_latest_protocol(node_url: str) -> None:
+def test_server_negotiates_protocol_3_0_when_libpq_requests_a_newer_one(node_url: str) -> None:
     with psycopg.connect(node_url, max_protocol_version="latest") as conn:
         assert conn.pgconn.full_protocol_version == 30000
         assert conn.execute("SELECT pg_backend_pid()").fetchone() == (conn.info.backend_pid,)
 
 
-def test_every_parameter_of_libpq_is_known() -> None:
+def test_driver_recognizes_libpq_connection_parameters() -> None:
     theirs = {option.keyword.decode() for option in psycopg.pq.Conninfo.get_defaults()}
     assert theirs - KEYWORDS == {"application_name", "client_encoding", "options", "replication"}
 
 
 @pytest.mark.process
-def test_parameters_choose_the_host(node_url: str) -> None:
+def test_url_query_parameters_select_the_host(node_url: str) -> None:
     ports = f"{free_port()},{parse_target(node_url).hosts[0][1]}"
     url = f"postgresql:///x?host=127.0.0.1,127.0.0.1&port={ports}&dbname=defaultdb&gssencmode=disable"
     with driver.connect(
@@ -59,21 +59,21 @@ def test_parameters_choose_the_host(node_url: str) -> None:
 @pytest.mark.parametrize(
     "query", ["gssencmode=require", "sslmode=requir", "port=1,2", "keepalives=x", "service=a"]
 )
-def test_what_cannot_be_honoured_is_refused(query: str) -> None:
+def test_invalid_or_unsupported_connection_parameter_is_rejected(query: str) -> None:
     with pytest.raises(driver.InterfaceError, match=query.partition("=")[0]):
         parse_target(f"txndb:///?{query}")
 
 
-def test_each_type_code_equals_one_type_object(embedded: Connect) -> None:
+def test_each_type_code_matches_exactly_one_dbapi_type_object(embedded: Connect) -> None:
     objects = (driver.STRING, driver.NUMBER, driver.BINARY, driver.DATETIME, driver.ROWID)
     with embedded() as conn:
         columns = conn.execute("SELECT true, gen_random_uuid(), ARRAY[1], now()").description or ()
-    found = [repr(one) for column in columns for one in objects if column[1] == one]
-    assert found == ["NUMBER", "STRING", "STRING", "DATETIME"]
+    matches = [repr(type_object) for column in columns for type_object in objects if column[1] == type_object]
+    assert matches == ["NUMBER", "STRING", "STRING", "DATETIME"]
 
 
 @pytest.mark.parametrize("as_text", [False, True])
-def test_a_rollback_leaves_a_lost_node_behind(as_text: bool) -> None:
+def test_connection_fails_over_after_rolling_back_on_a_dead_node(as_text: bool) -> None:
     with serving() as one, serving() as two, driver.connect(url_of(one.port, two.port)) as conn:
         conn.execute("SELECT 1")
         kill(one)
@@ -86,7 +86,7 @@ def test_a_rollback_leaves_a_lost_node_behind(as_text: bool) -> None:
         assert conn.execute("SELECT 3").fetchone() == (3,)
 
 
-def test_the_released_constructors() -> None:
+def test_connection_and_cursor_constructors_stay_backward_compatible() -> None:
     with serving() as server:
         dialer = dialer_for(parse_target(server.url))
         with driver.Connection(dialer, paramstyle="qmark", autocommit=True, settings={}) as conn:

@@ -1,4 +1,4 @@
-"""Results as tables of Arrow and data frames of pandas."""
+"""Tests of fetching results as Arrow tables and pandas data frames."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NEW_YEAR = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 EXACT = [2**53 + 1, Decimal("0.10"), Decimal("0.001"), NEW_YEAR]
 
 
-def test_arrow(embedded: Connect) -> None:
+def test_fetch_arrow_table_keeps_exact_values_and_rejects_unrepresentable_ones(embedded: Connect) -> None:
     with embedded() as conn:
         cursor = conn.execute(QUERY)
         table = cursor.fetch_arrow_table()
@@ -39,7 +39,7 @@ def test_arrow(embedded: Connect) -> None:
                 conn.execute(f"VALUES {values}").fetch_arrow_table()
 
 
-def test_pandas(embedded: Connect) -> None:
+def test_fetch_df_keeps_exact_values_nulls_and_duplicate_column_names(embedded: Connect) -> None:
     with embedded() as conn:
         frame = conn.execute(QUERY).fetch_df()
     assert list(frame.columns[:3]) == ["a", "a", "b"]
@@ -47,7 +47,9 @@ def test_pandas(embedded: Connect) -> None:
     assert frame.iloc[1].isna().all()
 
 
-def test_without_the_library_the_rows_stay(embedded: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetch_arrow_table_without_pyarrow_fails_and_consumes_no_rows(
+    embedded: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     with embedded() as conn:
         cursor = conn.execute("SELECT 1")

@@ -1,6 +1,6 @@
-"""PEP 249, sentence by sentence, against an embedded database, a node of its own process, and PostgreSQL.
+"""Tests of PEP 249 compliance against an embedded database, a node process, and PostgreSQL.
 
-The checks are those of the suite commonly called dbapi20, written anew for this driver.
+The checks follow the well-known dbapi20 suite, and were rewritten for this driver.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ CREATE = "CREATE TABLE booze (name varchar(20))"
 SAMPLES = ("Carlton Cold", "Carlton Draft", "Mountain Goat", "Redback", "Victoria Bitter", "XXXX")
 
 
-def _filled(connect: Connect) -> tuple[driver.Connection, driver.Cursor]:
-    """A connection with the six samples in table booze, uncommitted."""
+def _connect_with_samples(connect: Connect) -> tuple[driver.Connection, driver.Cursor]:
+    """Return a connection and cursor that have inserted the six samples into `booze` without committing."""
     connection = connect()
     cursor = connection.cursor()
     cursor.execute(CREATE)
@@ -32,13 +32,13 @@ def _filled(connect: Connect) -> tuple[driver.Connection, driver.Cursor]:
 # the module
 
 
-def test_module_globals() -> None:
+def test_module_declares_apilevel_threadsafety_and_paramstyle() -> None:
     assert driver.apilevel == "2.0"
     assert driver.threadsafety in (0, 1, 2, 3)
     assert driver.paramstyle in ("qmark", "numeric", "named", "format", "pyformat")
 
 
-def test_exceptions_inherit_as_pep_249_says() -> None:
+def test_exception_hierarchy_follows_pep_249() -> None:
     assert issubclass(driver.Warning, Exception)
     assert issubclass(driver.Error, Exception)
     assert issubclass(driver.InterfaceError, driver.Error)
@@ -55,7 +55,7 @@ def test_exceptions_inherit_as_pep_249_says() -> None:
         assert getattr(driver.Connection, name) is getattr(driver, name)
 
 
-def test_constructors_and_type_objects() -> None:
+def test_value_constructors_and_type_objects_follow_pep_249() -> None:
     assert driver.Date(2002, 12, 25) == datetime.date(2002, 12, 25)
     assert driver.Time(13, 45, 30) == datetime.time(13, 45, 30)
     assert driver.Timestamp(2002, 12, 25, 13, 45, 30) == datetime.datetime(2002, 12, 25, 13, 45, 30)
@@ -72,8 +72,8 @@ def test_constructors_and_type_objects() -> None:
 # connections
 
 
-def test_commit_and_rollback(database: Connect) -> None:
-    connection, cursor = _filled(database)
+def test_commit_keeps_changes_and_rollback_discards_them(database: Connect) -> None:
+    connection, cursor = _connect_with_samples(database)
     connection.commit()
     connection.commit()
     cursor.execute("DELETE FROM booze")
@@ -82,7 +82,7 @@ def test_commit_and_rollback(database: Connect) -> None:
     assert cursor.fetchone() == (len(SAMPLES),)
 
 
-def test_uncommitted_rows_are_not_seen_by_others(database: Connect) -> None:
+def test_rolled_back_rows_are_invisible_to_other_connections(database: Connect) -> None:
     connection = database()
     connection.execute(CREATE)
     connection.commit()
@@ -92,14 +92,14 @@ def test_uncommitted_rows_are_not_seen_by_others(database: Connect) -> None:
     assert other.execute("SELECT count(*) FROM booze").fetchone() == (0,)
 
 
-def test_cursors_of_one_connection_see_the_same(database: Connect) -> None:
-    connection, _ = _filled(database)
+def test_cursors_of_one_connection_share_uncommitted_changes(database: Connect) -> None:
+    connection, _ = _connect_with_samples(database)
     other = connection.cursor()
     other.execute("SELECT name FROM booze WHERE name = 'Redback'")
     assert other.fetchall() == [("Redback",)]
 
 
-def test_closed_connections_and_cursors_refuse(database: Connect) -> None:
+def test_using_a_closed_connection_or_cursor_raises(database: Connect) -> None:
     connection = database()
     cursor = connection.cursor()
     cursor.close()
@@ -118,7 +118,7 @@ def test_closed_connections_and_cursors_refuse(database: Connect) -> None:
             call()
 
 
-def test_context_managers(database: Connect) -> None:
+def test_with_block_commits_on_success_and_rolls_back_on_an_exception(database: Connect) -> None:
     with database() as connection, connection.cursor() as cursor:
         cursor.execute(CREATE)
         cursor.execute("INSERT INTO booze VALUES ('Redback')")
@@ -129,7 +129,7 @@ def test_context_managers(database: Connect) -> None:
     assert database().execute("SELECT name FROM booze").fetchall() == [("Redback",)]
 
 
-def test_autocommit(database: Connect) -> None:
+def test_autocommit_controls_whether_a_statement_opens_a_transaction(database: Connect) -> None:
     connection = database(autocommit=True)
     connection.execute(CREATE)
     assert not connection.in_transaction
@@ -147,25 +147,25 @@ def test_autocommit(database: Connect) -> None:
 
 def test_two_threads_may_share_a_connection(database: Connect) -> None:
     connection = database(autocommit=True)
-    got: list[Any] = []
+    matches: list[Any] = []
 
     def ask(number: int) -> None:
         for _ in range(50):
-            got.append(connection.execute("SELECT %s", (number,)).fetchone() == (number,))
+            matches.append(connection.execute("SELECT %s", (number,)).fetchone() == (number,))
 
     threads = [threading.Thread(target=ask, args=(number,)) for number in (1, 2)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert got == [True] * 100
+    assert matches == [True] * 100
 
 
 # cursors
 
 
-def test_description(database: Connect) -> None:
-    _, cursor = _filled(database)
+def test_description_is_set_only_after_a_statement_that_returns_rows(database: Connect) -> None:
+    _, cursor = _connect_with_samples(database)
     assert cursor.description is None
     cursor.execute("SELECT name FROM booze")
     assert cursor.description is not None
@@ -176,7 +176,7 @@ def test_description(database: Connect) -> None:
     assert cursor.description is None
 
 
-def test_rowcount(database: Connect) -> None:
+def test_rowcount_is_the_number_of_rows_changed_or_returned(database: Connect) -> None:
     connection = database()
     cursor = connection.cursor()
     assert cursor.rowcount == -1
@@ -201,7 +201,7 @@ def test_rowcount(database: Connect) -> None:
         ("INSERT INTO booze VALUES ('Cooper''s')", ()),
     ],
 )
-def test_execute_with_parameters(database: Connect, sql: str, parameters: Any) -> None:
+def test_execute_accepts_each_parameter_style(database: Connect, sql: str, parameters: Any) -> None:
     connection = database()
     cursor = connection.cursor()
     cursor.execute(CREATE)
@@ -211,7 +211,7 @@ def test_execute_with_parameters(database: Connect, sql: str, parameters: Any) -
     assert cursor.execute("SELECT name FROM booze").fetchall() == [("Cooper's",)] * 3
 
 
-def test_executemany(database: Connect) -> None:
+def test_executemany_runs_every_parameter_set_and_sums_rowcount(database: Connect) -> None:
     connection = database()
     cursor = connection.cursor()
     cursor.execute(CREATE)
@@ -237,8 +237,8 @@ def test_executemany_is_all_or_nothing_under_autocommit(database: Connect) -> No
     assert cursor.execute("SELECT count(*) FROM booze").fetchone() == (600,)
 
 
-def test_fetching(database: Connect) -> None:
-    _, cursor = _filled(database)
+def test_fetch_methods_and_iteration_consume_rows_in_order(database: Connect) -> None:
+    _, cursor = _connect_with_samples(database)
     with pytest.raises(driver.Error):
         cursor.fetchone()
     cursor.execute("SELECT name FROM booze ORDER BY name")
@@ -260,7 +260,7 @@ def test_fetching(database: Connect) -> None:
     ]
 
 
-def test_nextset(database: Connect) -> None:
+def test_nextset_advances_to_the_next_result(database: Connect) -> None:
     cursor = database(autocommit=True).cursor()
     cursor.execute("SELECT 1; SELECT 2, 3")
     assert cursor.fetchall() == [(1,)]
@@ -269,7 +269,7 @@ def test_nextset(database: Connect) -> None:
     assert cursor.nextset() is None
 
 
-def test_sizes_and_procedures(database: Connect) -> None:
+def test_size_hints_are_accepted_and_callproc_calls_a_function(database: Connect) -> None:
     cursor = database().cursor()
     cursor.setinputsizes((25,))
     cursor.setoutputsize(1000)
@@ -280,7 +280,7 @@ def test_sizes_and_procedures(database: Connect) -> None:
         cursor.callproc("now(), lower", ("FOO",))
 
 
-def test_none_is_null(database: Connect) -> None:
+def test_none_round_trips_as_null(database: Connect) -> None:
     cursor = database().cursor()
     cursor.execute(CREATE)
     cursor.execute("INSERT INTO booze VALUES (%s)", (None,))
@@ -297,7 +297,7 @@ def test_none_is_null(database: Connect) -> None:
         ("INSERT INTO booze VALUES (repeat('x', 21))", driver.DataError, "22001", 0),
     ],
 )
-def test_errors_by_sqlstate(
+def test_error_has_the_class_for_its_sqlstate_and_aborts_the_transaction(
     database: Connect, sql: str, kind: type[driver.Error], sqlstate: str, position: int
 ) -> None:
     connection = database()
@@ -318,7 +318,7 @@ def test_integrity_errors_name_the_constraint(database: Connect) -> None:
     connection = database(autocommit=True)
     connection.execute("CREATE TABLE booze (name text PRIMARY KEY)")
     connection.execute("INSERT INTO booze VALUES ('x')")
-    for _ in range(4):  # the prepared form survives its own errors
+    for _ in range(4):  # the prepared statement stays usable after an error
         with pytest.raises(driver.IntegrityError) as caught:
             connection.execute("INSERT INTO booze VALUES (%s)", ("x",))
         assert caught.value.sqlstate == "23505"
@@ -326,7 +326,7 @@ def test_integrity_errors_name_the_constraint(database: Connect) -> None:
         assert caught.value.fields["n"] == "booze_pkey"
 
 
-def test_a_changed_table_outlives_its_prepared_statements(database: Connect) -> None:
+def test_prepared_select_returns_a_newly_added_column(database: Connect) -> None:
     connection = database(autocommit=True)
     connection.execute("CREATE TABLE booze (a int)")
     connection.execute("INSERT INTO booze VALUES (1)")
@@ -336,8 +336,8 @@ def test_a_changed_table_outlives_its_prepared_statements(database: Connect) -> 
     assert connection.execute("SELECT * FROM booze WHERE a = %s", (1,)).fetchall() == [(1, "new")]
 
 
-def test_a_changed_table_is_inserted_into_once(database: Connect) -> None:
-    """The insert was refused before it ran, and the driver prepared it again: nobody saw it fail or run twice."""
+def test_prepared_insert_runs_exactly_once_after_a_schema_change(database: Connect) -> None:
+    """The server rejects the stale statement before running it, and the driver transparently prepares it again."""
     connection = database(autocommit=True)
     connection.execute("CREATE TABLE booze (a int)")
     insert = "INSERT INTO booze VALUES (%s) RETURNING *"

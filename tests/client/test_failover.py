@@ -1,4 +1,4 @@
-"""Lost connections, several hosts, replayed transactions: against the front door with small sessions behind it."""
+"""Tests of lost connections, failover and transaction retries, mostly against a `PgServer` with fake sessions."""
 
 from __future__ import annotations
 
@@ -23,26 +23,26 @@ def servers() -> Iterator[tuple[Serving, Serving]]:
         yield one, two
 
 
-def test_the_first_host_that_answers_is_taken(servers: tuple[Serving, Serving]) -> None:
+def test_connect_uses_the_first_reachable_host(servers: tuple[Serving, Serving]) -> None:
     with driver.connect(url_of(free_port(), servers[1].port)) as connection:
         assert connection.execute("SELECT 1").fetchone() == (1,)
     assert servers[1].sessions
 
 
-def test_no_host_answers() -> None:
+def test_connect_fails_when_no_host_is_reachable() -> None:
     with pytest.raises(driver.OperationalError) as caught:
         driver.connect(url_of(free_port(), free_port()))
     assert caught.value.sqlstate == "08001"
 
 
-def test_a_refusal_of_the_role_is_not_tried_elsewhere(servers: tuple[Serving, Serving]) -> None:
+def test_rejected_login_is_not_retried_on_other_hosts(servers: tuple[Serving, Serving]) -> None:
     with pytest.raises(driver.OperationalError) as caught:
         driver.connect(url_of(servers[0].port, servers[1].port), user="mallory")
     assert caught.value.sqlstate == "28000"
     assert not servers[1].sessions
 
 
-def test_an_idle_connection_moves_on_unnoticed(servers: tuple[Serving, Serving]) -> None:
+def test_idle_connection_fails_over_transparently(servers: tuple[Serving, Serving]) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port), autocommit=True)
     for _ in range(3):
         assert connection.execute("SELECT %s", ("x",)).fetchone() == ("x",)
@@ -53,7 +53,7 @@ def test_an_idle_connection_moves_on_unnoticed(servers: tuple[Serving, Serving])
     connection.close()
 
 
-def test_a_transaction_that_lost_its_server_stays_lost_until_rollback(
+def test_statements_fail_until_rollback_after_a_disconnect_in_a_transaction(
     servers: tuple[Serving, Serving],
 ) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
@@ -62,14 +62,14 @@ def test_a_transaction_that_lost_its_server_stays_lost_until_rollback(
     for _ in range(2):
         with pytest.raises(driver.OperationalError):
             connection.execute("SELECT 2")
-    assert not servers[1].sessions, "no second half of a transaction on another server"
+    assert not servers[1].sessions, "the transaction must not continue on another server"
     connection.rollback()
     assert connection.execute("SELECT 3").fetchone() == (3,)
     assert servers[1].sessions
     connection.close()
 
 
-def test_commit_of_a_lost_transaction_is_an_error(servers: tuple[Serving, Serving]) -> None:
+def test_commit_fails_after_a_disconnect_in_the_transaction(servers: tuple[Serving, Serving]) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
     connection.execute("SELECT 1")
     kill(servers[0])
@@ -81,7 +81,7 @@ def test_commit_of_a_lost_transaction_is_an_error(servers: tuple[Serving, Servin
     connection.close()
 
 
-def copy_in_cut_short(connection: driver.Connection, server: Serving) -> None:
+def kill_during_copy_in(connection: driver.Connection, server: Serving) -> None:
     def chunks() -> Iterator[bytes]:
         yield b"21\n"
         kill(server)
@@ -89,18 +89,18 @@ def copy_in_cut_short(connection: driver.Connection, server: Serving) -> None:
     connection.copy_in("COPY t FROM STDIN", chunks())
 
 
-def copy_in_to_the_dead(connection: driver.Connection, server: Serving) -> None:
+def kill_before_copy_in(connection: driver.Connection, server: Serving) -> None:
     kill(server)
     connection.copy_in("COPY t FROM STDIN", [b"21\n"])
 
 
-def copy_out_of_the_dead(connection: driver.Connection, server: Serving) -> None:
+def kill_before_copy_out(connection: driver.Connection, server: Serving) -> None:
     kill(server)
     for _ in connection.copy_out("COPY t TO STDOUT"):
         pass
 
 
-def copy_out_given_up(connection: driver.Connection, server: Serving) -> None:
+def kill_during_copy_out(connection: driver.Connection, server: Serving) -> None:
     pieces = connection.copy_out("COPY t TO STDOUT")
     next(pieces)
     kill(server)
@@ -109,12 +109,12 @@ def copy_out_given_up(connection: driver.Connection, server: Serving) -> None:
     connection.execute("SELECT 1")
 
 
-COPIES = (copy_in_cut_short, copy_in_to_the_dead, copy_out_of_the_dead, copy_out_given_up)
+COPIES = (kill_during_copy_in, kill_before_copy_in, kill_before_copy_out, kill_during_copy_out)
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
 @pytest.mark.parametrize("copy", COPIES)
-def test_a_transaction_that_lost_its_server_in_a_copy_stays_lost(
+def test_disconnect_during_copy_fails_the_rest_of_the_transaction(
     servers: tuple[Serving, Serving], copy: Callable[[driver.Connection, Serving], None], autocommit: bool
 ) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port), autocommit=True)
@@ -128,37 +128,39 @@ def test_a_transaction_that_lost_its_server_in_a_copy_stays_lost(
     assert connection.lost
     with pytest.raises(driver.OperationalError):
         connection.execute("INSERT INTO t VALUES (22)")
-    assert not servers[1].sessions, "no second half of a transaction on another server"
+    assert not servers[1].sessions, "the transaction must not continue on another server"
     with pytest.raises(driver.OperationalError):
         connection.commit()
     assert connection.execute("SELECT 3").fetchone() == (3,)
     connection.close()
 
 
-def test_a_copy_that_loses_its_server_outside_a_transaction_loses_nothing_else(
+def test_connection_fails_over_after_a_disconnect_during_an_autocommit_copy(
     servers: tuple[Serving, Serving],
 ) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port), autocommit=True)
     connection.execute("CREATE TABLE t (a)")
     with pytest.raises(driver.OperationalError):
-        copy_in_cut_short(connection, servers[0])
+        kill_during_copy_in(connection, servers[0])
     assert not connection.in_transaction
     assert connection.execute("SELECT 3").fetchone() == (3,)
     connection.close()
 
 
-def test_a_copy_that_begins_the_transaction_loses_it(servers: tuple[Serving, Serving]) -> None:
+def test_commit_fails_after_a_disconnect_during_the_copy_that_began_the_transaction(
+    servers: tuple[Serving, Serving],
+) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port), autocommit=True)
     connection.execute("CREATE TABLE t (a)")
     connection.autocommit = False
     with pytest.raises(driver.OperationalError):
-        copy_in_cut_short(connection, servers[0])
+        kill_during_copy_in(connection, servers[0])
     with pytest.raises(driver.OperationalError):
         connection.commit()
     connection.close()
 
 
-def test_run_transaction_replays_until_it_wins(servers: tuple[Serving, Serving]) -> None:
+def test_run_transaction_retries_until_it_succeeds(servers: tuple[Serving, Serving]) -> None:
     server = servers[0]
     connection = driver.connect(server.url)
     attempts: list[int] = []
@@ -173,11 +175,11 @@ def test_run_transaction_replays_until_it_wins(servers: tuple[Serving, Serving])
     assert driver.run_transaction(connection, transfer) == "done"
     assert len(attempts) == 4
     assert not connection.in_transaction
-    assert len(server.sessions) == 1, "the same session, which keeps the transaction's age"
+    assert len(server.sessions) == 1, "retries must reuse the session, which keeps the transaction's age"
     connection.close()
 
 
-def test_run_transaction_gives_up_after_its_attempts(servers: tuple[Serving, Serving]) -> None:
+def test_run_transaction_gives_up_at_the_attempt_limit(servers: tuple[Serving, Serving]) -> None:
     server = servers[0]
     connection = driver.connect(server.url)
     attempts: list[int] = []
@@ -193,7 +195,7 @@ def test_run_transaction_gives_up_after_its_attempts(servers: tuple[Serving, Ser
     connection.close()
 
 
-def test_run_transaction_survives_the_loss_of_its_server(servers: tuple[Serving, Serving]) -> None:
+def test_run_transaction_retries_on_another_host_after_a_disconnect(servers: tuple[Serving, Serving]) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
     seen: list[int] = []
 
@@ -210,7 +212,9 @@ def test_run_transaction_survives_the_loss_of_its_server(servers: tuple[Serving,
     connection.close()
 
 
-def test_a_server_lost_during_commit_is_an_unknown_outcome(servers: tuple[Serving, Serving]) -> None:
+def test_disconnect_during_commit_reports_an_unknown_outcome_without_retrying(
+    servers: tuple[Serving, Serving],
+) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
     session = servers[0].sessions[0]
     calls: list[int] = []
@@ -223,12 +227,14 @@ def test_a_server_lost_during_commit_is_an_unknown_outcome(servers: tuple[Servin
     with lost_when_it_hangs(servers[0]), pytest.raises(driver.OperationalError) as caught:
         driver.run_transaction(connection, work)
     assert caught.value.sqlstate == "08007"
-    assert calls == [1], "never replayed: it may have happened"
+    assert calls == [1], "a transaction that may have committed must not be retried"
     assert connection.execute("SELECT 2").fetchone() == (2,)
     connection.close()
 
 
-def test_a_server_lost_during_a_commit_sent_as_text_is_one_too(servers: tuple[Serving, Serving]) -> None:
+def test_disconnect_during_an_executed_commit_statement_reports_an_unknown_outcome(
+    servers: tuple[Serving, Serving],
+) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
     connection.execute("SELECT 1")
     session = servers[0].sessions[0]
@@ -237,7 +243,7 @@ def test_a_server_lost_during_a_commit_sent_as_text_is_one_too(servers: tuple[Se
     with lost_when_it_hangs(servers[0]), pytest.raises(driver.OperationalError) as caught:
         connection.execute("COMMIT")
     assert caught.value.sqlstate == "08007"
-    assert not connection.lost, "nobody may say that the transaction is gone"
+    assert not connection.lost, "a transaction that may have committed must not be reported as lost"
     connection.commit()
     assert connection.execute("SELECT 2").fetchone() == (2,)
     connection.close()
@@ -254,11 +260,13 @@ def test_a_server_lost_during_a_commit_sent_as_text_is_one_too(servers: tuple[Se
         ("COMMITTED", False),
     ],
 )
-def test_texts_that_commit(sql: str, commits: bool) -> None:
+def test_has_commit_detects_commit_statements_in_sql_text(sql: str, commits: bool) -> None:
     assert _has_commit(sql) == commits
 
 
-def test_a_server_lost_after_a_retryable_error_does_not_hide_it(servers: tuple[Serving, Serving]) -> None:
+def test_run_transaction_retries_a_conflict_even_if_the_server_dies_before_rollback(
+    servers: tuple[Serving, Serving],
+) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
     seen: list[int] = []
 
@@ -274,8 +282,8 @@ def test_a_server_lost_after_a_retryable_error_does_not_hide_it(servers: tuple[S
     connection.close()
 
 
-def test_nothing_else_is_asked_while_a_copy_is_half_read() -> None:
-    """Each call would get the answer of the one before it: a COMMIT would take what the COPY said for its own."""
+def test_other_calls_are_rejected_while_copy_out_is_in_progress() -> None:
+    """Otherwise replies would go to the wrong calls, and a COMMIT would read the COPY's reply as its own."""
     with driver.connect() as connection:
         connection.execute("CREATE TABLE t (a INT)")
         connection.execute("INSERT INTO t SELECT generate_series(1, 1000)")
@@ -296,7 +304,7 @@ def test_nothing_else_is_asked_while_a_copy_is_half_read() -> None:
         connection.commit()
 
 
-def test_run_transaction_lets_other_errors_through_and_rolls_back(servers: tuple[Serving, Serving]) -> None:
+def test_run_transaction_rolls_back_and_raises_non_retryable_errors(servers: tuple[Serving, Serving]) -> None:
     connection = driver.connect(servers[0].url, autocommit=True)
 
     def wrong(conn: driver.Connection) -> None:
@@ -310,7 +318,7 @@ def test_run_transaction_lets_other_errors_through_and_rolls_back(servers: tuple
     connection.close()
 
 
-def test_cancel_from_another_thread(servers: tuple[Serving, Serving]) -> None:
+def test_cancel_from_another_thread_interrupts_the_statement(servers: tuple[Serving, Serving]) -> None:
     connection = driver.connect(servers[0].url, autocommit=True)
     errors: list[str] = []
 
@@ -329,7 +337,7 @@ def test_cancel_from_another_thread(servers: tuple[Serving, Serving]) -> None:
     connection.close()
 
 
-def test_copy(servers: tuple[Serving, Serving]) -> None:
+def test_copy_transfers_rows_both_ways_and_recovers_from_errors(servers: tuple[Serving, Serving]) -> None:
     with driver.connect(servers[0].url, autocommit=True) as connection:
         connection.execute("CREATE TABLE t (a)")
         assert (
@@ -352,7 +360,7 @@ def test_copy(servers: tuple[Serving, Serving]) -> None:
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, ZeroDivisionError])
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_copy_whose_data_break_off_leaves_the_conversation_in_step(
+def test_connection_stays_usable_after_the_copy_source_raises(
     error: type[BaseException], autocommit: bool
 ) -> None:
     def chunks() -> Iterator[bytes]:
@@ -371,7 +379,7 @@ def test_a_copy_whose_data_break_off_leaves_the_conversation_in_step(
 
 
 @pytest.mark.parametrize("hang_on", ["COPY", "COPY DONE"])
-def test_an_interrupt_while_a_copy_waits_for_its_server_ends_the_statement(
+def test_ctrl_c_cancels_a_copy_that_is_waiting_for_the_server(
     servers: tuple[Serving, Serving], hang_on: str
 ) -> None:
     server = servers[0]
@@ -384,7 +392,8 @@ def test_an_interrupt_while_a_copy_waits_for_its_server_ends_the_statement(
             server.call(lambda: session.hanging.wait())
             waiting = threading.main_thread().ident or 0
             while sys._current_frames()[waiting].f_code.co_name != "_receive":
-                pass  # it is still in the call that sent the statement: half of one ends the conversation
+                # Wait until sending has finished, because interrupting a partial send closes the connection.
+                pass
             signal.pthread_kill(waiting, signal.SIGINT)
 
         thread = threading.Thread(target=interrupt)
@@ -395,10 +404,10 @@ def test_an_interrupt_while_a_copy_waits_for_its_server_ends_the_statement(
         session.hang_on = ""
         assert connection.copy_in("COPY t FROM STDIN", [b"2\n"]) == "COPY 1"
         assert connection.execute("SELECT a FROM t").fetchall() == [("2",)]
-        assert len(server.sessions) == 1, "the same conversation"
+        assert len(server.sessions) == 1, "the driver must not have reconnected"
 
 
-def test_what_ended_the_data_is_raised_also_where_the_server_is_gone(
+def test_exception_from_the_copy_source_is_raised_even_if_the_server_has_died(
     servers: tuple[Serving, Serving],
 ) -> None:
     def chunks() -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Results of columnar copies that an embedded node hands over as Arrow, compared with the same results on rows."""
+"""An embedded node passes columnar results to the driver directly as Arrow. They must match the row engine."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handover, "CHUNK_ROWS", 4)
 
 
-def both(conn: Connection, query: str, parameters=None, *, is_handed: bool = True) -> tuple[Cursor, Cursor]:
+def run_on_both_engines(
+    conn: Connection, query: str, parameters=None, *, is_handed: bool = True
+) -> tuple[Cursor, Cursor]:
     conn.execute("SET txndb.columnar = off")
     on_rows = conn.execute(query, parameters)
     conn.execute("SET txndb.columnar = on")
@@ -60,10 +62,12 @@ def both(conn: Connection, query: str, parameters=None, *, is_handed: bool = Tru
     ],
 )
 @pytest.mark.parametrize("begin", ["", "BEGIN READ ONLY"])
-def test_arrow_needs_no_rows(conn: Connection, monkeypatch, query: str, parameters, begin: str) -> None:
+def test_columnar_result_is_fetched_as_arrow_without_conversion_to_rows(
+    conn: Connection, monkeypatch, query: str, parameters, begin: str
+) -> None:
     monkeypatch.delattr(ArrowRows, "values")
     conn.execute(begin)
-    on_rows, on_columns = both(conn, query, parameters)
+    on_rows, on_columns = run_on_both_engines(conn, query, parameters)
     conn.rollback()
     for _ in ("all rows", "none"):
         assert on_columns.fetch_arrow_table().equals(on_rows.fetch_arrow_table())
@@ -71,8 +75,10 @@ def test_arrow_needs_no_rows(conn: Connection, monkeypatch, query: str, paramete
 
 
 @pytest.mark.parametrize("last", ["fetchall", "fetch_text", "fetch_df", "fetch_arrow_table"])
-def test_fetches_can_be_mixed_and_ignore_later_settings(conn: Connection, last: str) -> None:
-    cursors = both(conn, f"{PLAIN} ORDER BY 2")
+def test_fetch_methods_can_be_mixed_and_ignore_settings_changed_after_the_query(
+    conn: Connection, last: str
+) -> None:
+    cursors = run_on_both_engines(conn, f"{PLAIN} ORDER BY 2")
     conn.execute("BEGIN; SET LOCAL TimeZone = 'Asia/Tokyo'; SET LOCAL extra_float_digits = -5")
     starts = [repr([one.fetchone(), one.fetchmany(9), one.fetchmany(0), next(one)]) for one in cursors]
     on_rows, on_columns = (getattr(one, last)() for one in cursors)
@@ -81,7 +87,7 @@ def test_fetches_can_be_mixed_and_ignore_later_settings(conn: Connection, last: 
     assert on_columns.equals(on_rows) if hasattr(on_rows, "equals") else repr(on_columns) == repr(on_rows)
 
 
-def outcome(cursor: Cursor) -> object:
+def arrow_table_or_error(cursor: Cursor) -> object:
     try:
         return cursor.fetch_arrow_table()
     except txndb.DataError as error:
@@ -89,21 +95,23 @@ def outcome(cursor: Cursor) -> object:
 
 
 @pytest.mark.parametrize("column", ["u", "mood", "wide", "far", "never", "midnight"])
-def test_awkward_values_give_what_rows_give(conn: Connection, column: str) -> None:
-    on_rows, on_columns = both(conn, f"SELECT k, {column} FROM handed ORDER BY k", is_handed=column != "mood")
-    assert outcome(on_columns) == outcome(on_rows)
+def test_edge_case_values_give_the_same_arrow_result_on_both_engines(conn: Connection, column: str) -> None:
+    on_rows, on_columns = run_on_both_engines(
+        conn, f"SELECT k, {column} FROM handed ORDER BY k", is_handed=column != "mood"
+    )
+    assert arrow_table_or_error(on_columns) == arrow_table_or_error(on_rows)
 
 
-def test_other_styles_and_computed_columns_are_sent_as_rows(conn: Connection) -> None:
-    on_rows, on_columns = both(conn, "SELECT md5(t) FROM handed ORDER BY k", is_handed=False)
-    assert outcome(on_columns) == outcome(on_rows)
+def test_computed_columns_and_non_default_float_formats_are_sent_as_rows(conn: Connection) -> None:
+    on_rows, on_columns = run_on_both_engines(conn, "SELECT md5(t) FROM handed ORDER BY k", is_handed=False)
+    assert arrow_table_or_error(on_columns) == arrow_table_or_error(on_rows)
     with conn.clone() as other:
         other.execute("SET extra_float_digits = -5")
-        on_rows, on_columns = both(other, "SELECT f FROM handed ORDER BY k", is_handed=False)
-        assert outcome(on_columns) == outcome(on_rows)
+        on_rows, on_columns = run_on_both_engines(other, "SELECT f FROM handed ORDER BY k", is_handed=False)
+        assert arrow_table_or_error(on_columns) == arrow_table_or_error(on_rows)
 
 
-def test_each_result_of_a_script_gets_its_own_rows_also_after_an_error(conn: Connection) -> None:
+def test_multi_statement_query_keeps_arrow_results_separate_even_after_an_error(conn: Connection) -> None:
     conn.execute("SET txndb.columnar = on")
     with pytest.raises(txndb.DataError):
         conn.execute("BEGIN READ ONLY; SELECT l FROM handed; SELECT 1 / 0")
@@ -116,9 +124,9 @@ def test_each_result_of_a_script_gets_its_own_rows_also_after_an_error(conn: Con
     assert results == [[1, 2], [], [19, 20]]
 
 
-def test_statements_that_run_a_query_and_the_statistics_get_its_rows(conn: Connection) -> None:
+def test_execute_copy_and_pg_stat_statements_see_all_rows_of_a_columnar_query(conn: Connection) -> None:
     query = "SELECT s, t FROM handed ORDER BY k"
-    on_rows, _ = both(conn, query)
+    on_rows, _ = run_on_both_engines(conn, query)
     conn.execute("CREATE EXTENSION pg_stat_statements")
     counted = "SELECT calls, rows FROM pg_stat_statements WHERE query = %s"
     assert conn.execute(counted, (query,)).fetchall() == [(2, 42)]
@@ -128,7 +136,7 @@ def test_statements_that_run_a_query_and_the_statistics_get_its_rows(conn: Conne
     assert b"".join(conn.copy_out(f"COPY ({query}) TO STDOUT")).count(b"\n") == 21
 
 
-def test_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_async_driver_fetches_arrow_without_conversion_to_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     async def fetch() -> object:
         async with await aio.connect(autocommit=True, options={"txndb.columnar": "on"}) as conn:
             await conn.execute("CREATE TABLE t AS SELECT generate_series(1, 3) AS k")

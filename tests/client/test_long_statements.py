@@ -1,4 +1,4 @@
-"""Statements that compute for long: others run meanwhile, and a cancel ends them."""
+"""A CPU-bound statement does not block other sessions, and can be cancelled."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ import txndb.client as driver
         "SELECT count(*) FROM generate_series(1, 3000000000) a WHERE a % 3 = 0",
     ],
 )
-def test_a_long_join_can_be_cancelled_and_leaves_the_node_free(sql: str) -> None:
+def test_long_query_can_be_cancelled_and_does_not_block_other_sessions(sql: str) -> None:
     caught: list[driver.Error] = []
 
     def run(conn: driver.Connection) -> None:
@@ -32,7 +32,7 @@ def test_a_long_join_can_be_cancelled_and_leaves_the_node_free(sql: str) -> None
         long.execute("INSERT INTO j SELECT g, 1 FROM generate_series(1, 400) g")
         thread = threading.Thread(target=run, args=(long,))
         thread.start()
-        while thread.is_alive():  # a cancel that comes before the statement is nobody's
+        while thread.is_alive():  # repeat, because a cancel before the statement starts is ignored
             assert other.execute("SELECT 1").fetchone() == (1,)
             long.cancel()
         assert [error.sqlstate for error in caught] == ["57014"]

@@ -1,4 +1,4 @@
-"""`import txndb` is enough: the package is the PEP 249 module, and loads the driver only when it is used."""
+"""The `txndb` package is itself the PEP 249 module, and imports the driver lazily."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import txndb.client as driver
 README = Path(__file__).resolve().parents[2] / "README.md"
 
 
-def test_every_name_of_the_driver_is_the_packages() -> None:
+def test_package_exports_every_public_name_of_the_driver() -> None:
     for name in driver.__all__:
         assert getattr(txndb, name) is getattr(driver, name), name
     assert set(txndb.__all__) == {*driver.__all__, "__version__"}
@@ -21,17 +21,17 @@ def test_every_name_of_the_driver_is_the_packages() -> None:
     assert not hasattr(txndb, "nothing_of_the_kind")
 
 
-def test_the_version_is_the_distributions() -> None:
+def test_version_matches_the_package_metadata() -> None:
     assert txndb.__version__ == metadata.version("txndb")
 
 
-def test_a_node_does_not_load_the_driver() -> None:
+def test_importing_the_server_does_not_import_the_driver() -> None:
     program = "import sys, txndb, txndb.server.main; sys.exit('txndb.client' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=60).returncode == 0
 
 
-def test_the_readmes_transfer_runs() -> None:
-    """The function of the quick tour, on a database in this process."""
+def test_readme_transfer_example_runs() -> None:
+    """Run the README's first Python example against an embedded database."""
     block = README.read_text("utf-8").split("```python\n")[1].split("```")[0]
     program = block.replace('txndb.connect("txndb://127.0.0.1:7432/defaultdb")', "database.clone()")
     connection = txndb.connect()

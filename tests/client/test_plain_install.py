@@ -1,4 +1,4 @@
-"""Without any extra, the commands load and the tools speak through txndb's own driver."""
+"""Without optional dependencies, the commands still load, and the tools use txndb's own driver."""
 
 from __future__ import annotations
 
@@ -16,41 +16,41 @@ from txndb.testing.jepsen.channel import DriverChannel
 from txndb.testing.jepsen.client import WireConnection
 from txndb.workloads.api import ConnectionLostError
 
-_WITHOUT = """import sys
+_CLI_WITHOUT_EXTRAS = """import sys
 sys.modules.update(psycopg=None, lark=None)
 import txndb.tools.demo, txndb.testing.jepsen.run, txndb.sql.parse.lalr, txndb.shell.cli
 txndb.sql.parse.lalr.load()
 txndb.shell.cli.main()"""
 
 
-def test_bench_without_psycopg(postgres_url: str) -> None:
+def test_bench_command_runs_without_psycopg(postgres_url: str) -> None:
     bench = ["bench", "bank", "--url", postgres_url, "--clients=1", "--seconds=0.1", "--rows=100", "--json"]
-    assert b'"errors":0' in subprocess.check_output([sys.executable, "-c", _WITHOUT, *bench])
+    assert b'"errors":0' in subprocess.check_output([sys.executable, "-c", _CLI_WITHOUT_EXTRAS, *bench])
     with connect(postgres_url) as conn:
         conn.execute("DROP TABLE bench_bank")
 
 
 @pytest.mark.parametrize("method", ["md5", "scram-sha-256"])
-def test_passwords_as_postgresql_asks_for_them(postgres_url: str, method: str) -> None:
+def test_driver_logs_in_to_postgresql_with_md5_and_scram(postgres_url: str, method: str) -> None:
     with connect(postgres_url, autocommit=True) as admin:
         admin.execute(f"SET password_encryption = '{method}'; CREATE USER \"{method}\" PASSWORD 'sésame'")
         rules = Path(admin.execute("SHOW hba_file").fetchall()[0][0])
         rules.write_text(f"host all {method} 127.0.0.1/32 {method}\n{rules.read_text()}")
         admin.execute("SELECT pg_reload_conf()")
         with pytest.raises(OperationalError, match="password authentication failed"):
-            while True:  # until the rule is in force
+            while True:  # until PostgreSQL has reloaded pg_hba.conf
                 connect(postgres_url, user=method, password="wrong").close()
         connect(postgres_url, user=method, password="sésame").close()
         admin.execute(f'DROP USER "{method}"')
 
 
 @pytest.mark.process
-def test_the_client_of_real_nodes_asks_and_gives_up(node_url: str) -> None:
-    async def story() -> None:
+def test_driver_channel_runs_queries_and_times_out(node_url: str) -> None:
+    async def scenario() -> None:
         channel = await DriverChannel.open(*parse_target(node_url).hosts[0], "defaultdb", Random(1))
         for number in range(3):
             assert (await channel.ask("SELECT $1 % 5, NULL", (number,))).rows == [(number, None)]
         with pytest.raises(ConnectionLostError, match="no answer"):
             await WireConnection(1, channel, 0.01).execute("SELECT pg_sleep(100)")
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""What a transaction that lost tells its user: the table, the key, the other transaction and the reason."""
+"""Tests of the DETAIL field of a serialization failure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 import txndb
 
 
-def test_a_lost_transaction_names_table_key_other_and_reason() -> None:
+def test_serialization_failure_reports_table_key_reason_and_other_transaction() -> None:
     with txndb.connect(":memory:") as older, older.clone() as younger:
         cursor = older.cursor()
         cursor.execute("CREATE TABLE accounts (owner text, id int, v int, PRIMARY KEY (owner, id))")
@@ -19,7 +19,7 @@ def test_a_lost_transaction_names_table_key_other_and_reason() -> None:
         other.execute("UPDATE accounts SET v = 2 WHERE owner = 'bob' AND id = 2")
         cursor.execute(
             "UPDATE accounts SET v = 3 WHERE owner = 'bob' AND id = 2"
-        )  # older: it takes the lock away
+        )  # The older transaction aborts the younger one and takes its lock.
         older.commit()
         with pytest.raises(txndb.OperationalError) as lost:
             other.execute("SELECT v FROM accounts WHERE owner = 'ann' AND id = 1")

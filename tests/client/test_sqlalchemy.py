@@ -1,4 +1,4 @@
-"""The SQLAlchemy dialect: its URLs, types, streams and replays."""
+"""Tests of the SQLAlchemy dialect: URLs, types, streamed results and transaction retries."""
 
 from __future__ import annotations
 
@@ -44,12 +44,14 @@ class Account(Base):
         ("txndb://[::1]:9/d", (("::1", 9),), None, "d"),
     ],
 )
-def test_urls(url: str, hosts: object, path: str | None, database: str) -> None:
+def test_url_is_parsed_into_hosts_path_and_database(
+    url: str, hosts: object, path: str | None, database: str
+) -> None:
     target, _ = read_arguments(**arguments_of(sa.make_url(url)))
     assert (target.hosts, target.path, target.database) == (hosts, path, database)
 
 
-def test_values_outlive_the_engine_in_a_directory(tmp_path: Path) -> None:
+def test_values_and_schema_persist_on_disk_after_the_engine_is_disposed(tmp_path: Path) -> None:
     values = {
         "balance": Decimal("12345678901234567890.12"),
         "notes": ["100%", None],
@@ -70,27 +72,27 @@ def test_values_outlive_the_engine_in_a_directory(tmp_path: Path) -> None:
     engine.dispose()
 
 
-def test_a_lost_connection_is_replaced_by_the_pool_and_the_transaction_replayed() -> None:
+def test_run_transaction_retries_on_a_new_connection_after_a_disconnect() -> None:
     engine = sa.create_engine("txndb://", poolclass=sa.NullPool)
     Base.metadata.create_all(engine)
-    made: list[Any] = []
-    sa.event.listen(engine, "connect", lambda connection, _: made.append(connection))
+    connections: list[Any] = []
+    sa.event.listen(engine, "connect", lambda connection, _: connections.append(connection))
 
     def insert(conn: sa.Connection) -> object:
         conn.execute(sa.insert(Account))
-        if len(made) == 1:
-            made[0]._session.wire._sock.shutdown(2)
+        if len(connections) == 1:
+            connections[0]._session.wire._sock.shutdown(2)
         return conn.scalar(sa.select(sa.func.count(Account.id)))
 
     assert run_transaction(engine, insert) == 1
-    assert len(made) == 2
+    assert len(connections) == 2
     with pytest.raises(sa.exc.ArgumentError):
         run_transaction(engine.execution_options(isolation_level="AUTOCOMMIT"), insert)
     engine.dispose()
 
 
 @on_a_loop
-async def test_sessions_of_tasks_are_replayed_and_results_stream() -> None:
+async def test_async_sessions_retry_conflicts_and_stream_results() -> None:
     engine = create_async_engine("txndb://")
     sessions = async_sessionmaker(engine)
     async with engine.begin() as conn:

@@ -1,4 +1,4 @@
-"""Values there and back, placeholders, targets."""
+"""Tests of value conversion, parameter placeholders and connection URLs."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ VALUES = [
 
 
 @pytest.mark.parametrize(("type_name", "value"), VALUES)
-def test_values_return_as_sent(database: Connect, type_name: str, value: object) -> None:
+def test_values_round_trip_unchanged(database: Connect, type_name: str, value: object) -> None:
     connection = database(autocommit=True)
     connection.execute(f"CREATE TABLE everything (v {type_name}, n {type_name})")
     for _ in range(3):
@@ -67,7 +67,7 @@ def test_values_return_as_sent(database: Connect, type_name: str, value: object)
     assert type(rows[0][0]) is type(value)
 
 
-def test_what_no_python_value_means_is_an_error_when_fetched() -> None:
+def test_date_outside_the_python_range_raises_data_error() -> None:
     for oid, raw in ((1082, b"infinity"), (1082, b"10000-01-01"), (1184, b"0044-03-15 00:00:00+00 BC")):
         with pytest.raises(driver.DataError):
             loader(oid)(raw)
@@ -95,7 +95,7 @@ def test_what_no_python_value_means_is_an_error_when_fetched() -> None:
         (99999, b"anything", "anything"),
     ],
 )
-def test_results_are_read(oid: int, raw: bytes, value: object) -> None:
+def test_loader_converts_result_text_to_a_python_value(oid: int, raw: bytes, value: object) -> None:
     assert loader(oid)(raw) == value
 
 
@@ -113,11 +113,11 @@ def test_results_are_read(oid: int, raw: bytes, value: object) -> None:
         ([[1], [2]], 1007, b'{{"1"},{"2"}}'),
     ],
 )
-def test_parameters_are_written(value: Any, oid: int, raw: bytes | None) -> None:
+def test_adapt_converts_a_parameter_to_a_type_oid_and_text(value: Any, oid: int, raw: bytes | None) -> None:
     assert adapt(value) == (oid, raw)
 
 
-def test_values_that_cannot_be_sent() -> None:
+def test_adapt_rejects_unknown_types_and_nul_characters() -> None:
     with pytest.raises(driver.NotSupportedError):
         adapt(object())
     with pytest.raises(driver.DataError):
@@ -143,7 +143,9 @@ def test_values_that_cannot_be_sent() -> None:
         ("e'\\'?' ?", "qmark", "e'\\'?' $1", (None,)),
     ],
 )
-def test_placeholders(sql: str, style: str, want: str, sources: tuple[str | None, ...]) -> None:
+def test_placeholders_are_numbered_except_in_quotes_and_comments(
+    sql: str, style: str, want: str, sources: tuple[str | None, ...]
+) -> None:
     assert convert(sql, style) == (want, sources)
 
 
@@ -151,18 +153,18 @@ def test_placeholders(sql: str, style: str, want: str, sources: tuple[str | None
     ("sql", "parameters"),
     [("%s", ()), ("%s", (1, 2)), ("%(a)s", {}), ("%(a)s", (1,)), ("%s", {"a": 1}), ("%s", "x")],
 )
-def test_parameters_that_do_not_fit(sql: str, parameters: Any) -> None:
+def test_parameters_that_do_not_match_the_placeholders_are_rejected(sql: str, parameters: Any) -> None:
     with pytest.raises(driver.ProgrammingError):
         arrange(convert(sql, "pyformat")[1], parameters)
 
 
-def test_placeholders_that_mean_nothing() -> None:
+def test_unknown_or_mixed_placeholder_styles_are_rejected() -> None:
     for sql in ("%d", "%s %(a)s"):
         with pytest.raises(driver.ProgrammingError):
             convert(sql, "pyformat")
 
 
-def test_targets() -> None:
+def test_parse_target_accepts_paths_and_urls_and_rejects_invalid_urls() -> None:
     assert parse_target(None) == parse_target(":memory:")
     assert parse_target(None).embedded
     assert parse_target("some/dir").path is not None
@@ -184,7 +186,7 @@ def test_targets() -> None:
             parse_target(wrong)
 
 
-def test_text_that_utf_8_cannot_express_is_a_data_error() -> None:
+def test_nul_character_or_lone_surrogate_raises_data_error() -> None:
     with driver.connect() as conn:
         for sql, parameters in [
             *(("SELECT '\0'", None), ("SELECT '\ud800'", None)),
@@ -200,7 +202,7 @@ def test_text_that_utf_8_cannot_express_is_a_data_error() -> None:
         driver.connect(user="ro\0ot")
 
 
-def test_large_values_pass_both_ways_at_once() -> None:
+def test_executemany_with_large_parameters_and_results_does_not_deadlock() -> None:
     large = "x" * 500_000
     with driver.connect() as conn, conn.cursor() as cursor:
         cursor.execute("CREATE TABLE large (id INT PRIMARY KEY, t TEXT)")
@@ -209,7 +211,7 @@ def test_large_values_pass_both_ways_at_once() -> None:
         assert cursor.execute("SELECT sum(length(t)) FROM large").fetchone() == (40 * len(large),)
 
 
-def test_a_statement_that_is_too_large_says_so() -> None:
+def test_oversized_statement_fails_with_program_limit_exceeded() -> None:
     with driver.connect() as conn:
         with pytest.raises(driver.OperationalError) as caught:
             conn.execute("SELECT '" + "x" * (limits.STATEMENT_BYTES_MAX + 1) + "'")
@@ -218,21 +220,21 @@ def test_a_statement_that_is_too_large_says_so() -> None:
         assert conn.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_arrays_of_the_databases_own_types_are_lists(database: Connect) -> None:
+def test_enum_array_round_trips_as_a_list(database: Connect) -> None:
     connection = database()
     connection.execute("CREATE TYPE mood AS ENUM ('ok', '{so so}')")
     row = connection.execute("SELECT %s::mood[], '{so so}'::mood", (["ok", None, "{so so}"],)).fetchone()
     assert row == (["ok", None, "{so so}"], "{so so}")
 
 
-def test_json_that_is_no_object_and_its_question_mark(database: Connect) -> None:
+def test_json_wrapper_sends_lists_and_null_and_the_question_mark_operator_works(database: Connect) -> None:
     connection = database()
     row = connection.execute("SELECT %s, %s IS NULL", (driver.Json([1, "a"]), driver.Json(None))).fetchone()
     assert row == ([1, "a"], False)
     assert connection.execute("SELECT '{}'::jsonb ? 'a'", ()).fetchone() == (False,)
 
 
-def test_a_prepared_statement_follows_its_own_connections_alter(database: Connect) -> None:
+def test_prepared_statement_sees_schema_changes_in_its_own_transaction(database: Connect) -> None:
     connection = database()
     connection.execute("CREATE TABLE everything AS SELECT 1 AS a")
     for _ in range(3):

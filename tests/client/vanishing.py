@@ -1,6 +1,6 @@
-"""A program for a network namespace of its own: connections in every state, whose network is then switched off.
+"""Opens connections in several states, and then takes the network down. Run it only in a private network namespace.
 
-It prints after how many seconds each side noticed. With the argument `real` the constants are not shortened.
+It prints how many seconds each side took to notice. With the argument `real` it uses the production timeouts.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def lost_at(call: Callable[[], object]) -> float:
         call()
     except OperationalError:
         return time.monotonic()
-    raise AssertionError("it was answered")
+    raise AssertionError("the call succeeded although the network is down")
 
 
 def main() -> None:
@@ -44,8 +44,10 @@ def main() -> None:
         flood = frontend.query("SELECT hang()") + frontend.query(" " * 100_000) * 300
         ends = {"held up": threads.submit(lost_at, lambda: finish(held._session.wire.roundtrip(flood)))}
         server.call(lambda: server.sessions[0].hanging.wait())
-        assert not wait(ends.values(), 1.5 * silence.SILENCE_S).done, "a live server was given up"
-        assert not any(session.closed for session in server.sessions), "a live client was given up"
+        assert not wait(ends.values(), 1.5 * silence.SILENCE_S).done, (
+            "the client disconnected from a live server"
+        )
+        assert not any(session.closed for session in server.sessions), "the server disconnected a live client"
 
         subprocess.run(["ip", "link", "set", "lo", "down"], check=True)
         cut_s = time.monotonic()
@@ -56,7 +58,7 @@ def main() -> None:
 
 
 async def all_closed_at(server: Serving) -> float:
-    while not all(session.closed for session in server.sessions):  # noqa: ASYNC110 (of another thread)
+    while not all(session.closed for session in server.sessions):  # noqa: ASYNC110 (set by another thread)
         await asyncio.sleep(0.05)
     return time.monotonic()
 

@@ -1,1 +1,1 @@
-"""Tests of the manual: generated references, and examples that run."""
+"""Tests of the manual's generated reference pages and runnable examples."""

@@ -73,34 +73,34 @@ def page(title, *parts):
     return "\n\n".join([mark, f"# {title}", *map(inspect.cleandoc, parts)]) + "\n"
 
 
-def signature(one):
-    required = len(one.arg_types) - one.optional
-    arguments = ", ".join(map(str, one.arg_types[:required]))
-    for number, type_ in enumerate(one.arg_types[required:], required):
+def signature(function):
+    required = len(function.arg_types) - function.optional
+    arguments = ", ".join(map(str, function.arg_types[:required]))
+    for number, type_ in enumerate(function.arg_types[required:], required):
         arguments += f" [, {type_}]" if number else f"[{type_}]"
-    if one.variadic:
-        arguments += f"{', ' * bool(arguments)}{one.variadic}, …"
-    returns_set = isinstance(one, SetFunction) or getattr(one, "columns", ())
-    return f"({arguments}) → {'setof ' * bool(returns_set)}{one.result}"
+    if function.variadic:
+        arguments += f"{', ' * bool(arguments)}{function.variadic}, …"
+    returns_set = isinstance(function, SetFunction) or getattr(function, "columns", ())
+    return f"({arguments}) → {'setof ' * bool(returns_set)}{function.result}"
 
 
 def builtins_section(title, builtins):
     overloads, operands = defaultdict(dict), defaultdict(dict)
-    for one in builtins:
-        for name in (one.name, *one.aliases):
-            if isinstance(one, Operator):
-                operands[name].update(dict.fromkeys(map(str, one.arg_types)))
+    for builtin in builtins:
+        for name in (builtin.name, *builtin.aliases):
+            if isinstance(builtin, Operator):
+                operands[name].update(dict.fromkeys(map(str, builtin.arg_types)))
             else:
-                kind = " (aggregate)" * isinstance(one, Aggregate) + " (window)" * isinstance(
-                    one, WindowFunction
+                kind = " (aggregate)" * isinstance(builtin, Aggregate) + " (window)" * isinstance(
+                    builtin, WindowFunction
                 )
-                overloads[f"`{name}`{kind}"][signature(one)] = None
+                overloads[f"`{name}`{kind}"][signature(builtin)] = None
     parts = [f"## {title}"]
     if overloads:
-        rows = [(name, "<br>".join(found)) for name, found in sorted(overloads.items())]
+        rows = [(name, "<br>".join(entries)) for name, entries in sorted(overloads.items())]
         parts.append(table(("Function", "Arguments and result"), rows))
     if operands:
-        rows = [(code(name), ", ".join(found)) for name, found in sorted(operands.items())]
+        rows = [(code(name), ", ".join(entries)) for name, entries in sorted(operands.items())]
         parts.append(table(("Operator", "Operand types"), rows))
     return "\n\n".join(parts)
 
@@ -132,14 +132,19 @@ def functions():
 def types():
     rows = [
         (
-            code(format_type(one.oid)),
-            code(one.name) * (one.name != format_type(one.oid)),
-            CATEGORIES.get(one.category, "other") if not one.name.startswith("reg") else "object identifier",
-            *("yes" if has else "no" for has in (one.stored_since, one.ordered, one.array)),
-            one.extension,
+            code(format_type(definition.oid)),
+            code(definition.name) * (definition.name != format_type(definition.oid)),
+            CATEGORIES.get(definition.category, "other")
+            if not definition.name.startswith("reg")
+            else "object identifier",
+            *(
+                "yes" if has else "no"
+                for has in (definition.stored_since, definition.ordered, definition.array)
+            ),
+            definition.extension,
         )
-        for one in DEFINITIONS.values()
-        if one.category not in "PX"
+        for definition in DEFINITIONS.values()
+        if definition.category not in "PX"
     ]
     return page(
         "Data types",
@@ -161,12 +166,18 @@ def types():
     )
 
 
-def parameter_row(one):
-    is_number = one.type in ("integer", "real")
+def parameter_row(parameter):
+    is_number = parameter.type in ("integer", "real")
     accepted = (
-        f"{' to '.join(one.values)} {one.unit}".strip() if is_number else ", ".join(one.choices) or one.type
+        f"{' to '.join(parameter.values)} {parameter.unit}".strip()
+        if is_number
+        else ", ".join(parameter.choices) or parameter.type
     )
-    return code(one.name), code(one.show(one.default) if is_number and one.default else one.default), accepted
+    return (
+        code(parameter.name),
+        code(parameter.show(parameter.default) if is_number and parameter.default else parameter.default),
+        accepted,
+    )
 
 
 def limit_row(name):
@@ -184,17 +195,18 @@ def limit_row(name):
 
 def settings():
     def effect(name):
-        partly = (one for one in declarations()["settings"].values() if "what" in one)
-        if any(name in one.get("settings", ()) for one in partly):
+        partly = (setting for setting in declarations()["settings"].values() if "what" in setting)
+        if any(name in setting.get("settings", ()) for setting in partly):
             return "partly"
         return "no" if is_setting_without_effect(name) else "yes"
 
-    def who_sets(one):
-        return next((WHO_SETS[word] for word in reversed(one.context) if word in WHO_SETS), "nobody")
+    def who_sets(setting):
+        return next((WHO_SETS[word] for word in reversed(setting.context) if word in WHO_SETS), "nobody")
 
     def cluster_rows(kinds, defaults):
         return [
-            (code(name), code(one.show(getattr(defaults, name))), one.expected) for name, one in kinds.items()
+            (code(name), code(setting.show(getattr(defaults, name))), setting.expected)
+            for name, setting in kinds.items()
         ]
 
     return page(
@@ -207,7 +219,10 @@ def settings():
         [batching](../architecture/batching.md) and [admission control](../guides/overload.md).""",
         table(
             ("Parameter", "Default", "Values", "Set by", "Has an effect"),
-            [(*parameter_row(one), who_sets(one), effect(one.name)) for one in SETTINGS.values()],
+            [
+                (*parameter_row(setting), who_sets(setting), effect(setting.name))
+                for setting in SETTINGS.values()
+            ],
         ),
         "## Cluster settings\n\n[Data placement](../guides/placement.md#cluster-settings) explains these.",
         table(("Setting", "Default", "Values"), cluster_rows(values.SETTINGS, ClusterSettings())),
@@ -221,14 +236,17 @@ def settings():
         effect](without-effect.md).""",
         table(
             ("Parameter", "Values", "Applies to"),
-            [(*parameter_row(one)[::2], ", ".join(one.context)) for one in STORAGE_PARAMETERS.values()],
+            [
+                (*parameter_row(setting)[::2], ", ".join(setting.context))
+                for setting in STORAGE_PARAMETERS.values()
+            ],
         ),
     )
 
 
 def command_sections(command, parent, name):
     command = copy.copy(command)
-    command._help_option = None  # Click keeps the option that it made for an earlier context.
+    command._help_option = None  # Click caches the help option from an earlier context.
     context = click.Context(command, parent, name, terminal_width=110, **command.context_settings)
     yield f"{'#' * min(context.command_path.count(' ') + 1, 3)} {context.command_path}" if parent else ""
     yield f"```text\n{command.get_help(context)}\n```"
@@ -249,28 +267,30 @@ def metrics():
         [Monitoring](../guides/monitoring.md) covers scraping and alerts.""",
         *(
             f"## {subject}\n\n"
-            + table(("Metric", "Meaning"), [(code(name), text) for name, text in found.items()])
-            for subject, found in BY_SUBJECT.items()
+            + table(("Metric", "Meaning"), [(code(name), text) for name, text in descriptions.items()])
+            for subject, descriptions in BY_SUBJECT.items()
         ),
     )
 
 
 def system_tables():
     virtual = LeaseWorld().node(1).sql.services.virtual
-    tables = sorted([*virtual.tables(), *virtual.tables(internal=True)], key=lambda one: one.name)
+    tables = sorted([*virtual.tables(), *virtual.tables(internal=True)], key=lambda relation: relation.name)
     own = [
         (
-            code(one.name),
-            ", ".join(f"`{column.name}` {format_type(column.type_oid)}" for column in one.columns),
+            code(relation.name),
+            ", ".join(f"`{column.name}` {format_type(column.type_oid)}" for column in relation.columns),
         )
-        for one in tables
-        if one.schema == INTERNAL
+        for relation in tables
+        if relation.schema == INTERNAL
     ]
     parts = []
     for schema in ("pg_catalog", "information_schema"):
         filled, empty = (
             ", ".join(
-                code(one.name) for one in tables if one.schema == schema and (one.rows is no_rows) == is_empty
+                code(relation.name)
+                for relation in tables
+                if relation.schema == schema and (relation.rows is no_rows) == is_empty
             )
             for is_empty in (False, True)
         )

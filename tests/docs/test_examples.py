@@ -1,8 +1,8 @@
-"""The examples of the README and the tutorial run as written, and print what the pages say.
+"""The examples in the README and the tutorial run as written, and print the documented output.
 
-Blocks of `sh` go to one shell, blocks of `sql` to `txndb sql`, and blocks of `python` to Python, or into the file that
-their first line names. A block of `text` is the output of the block before it, where … stands for anything. Only the
-ports differ from the page, because the default ones may be taken.
+`sh` blocks run in one shell, and `sql` blocks in `txndb sql`. A `python` block is executed, or saved if its first
+line names a file. A `text` block is the expected output of the previous block, with … as a wildcard. Only the ports
+are changed, because the default ports may be in use.
 """
 
 import os
@@ -50,7 +50,8 @@ class Terminal:
         return output
 
     def run(self, command):
-        if command.startswith("kill -9"):  # A reader takes longer to get here than replication does.
+        # Wait for replication, which finishes before a human reader gets to this step.
+        if command.startswith("kill -9"):
             self.run(f"until txndb sql -e {shlex.quote(IS_REPLICATED)} | grep -q yes; do :; done")
         if is_node := command.endswith("&"):
             first = f"--sql {self.ports['7432']} --rpc {self.ports['7433']} --http {self.ports['7480']}"
@@ -78,7 +79,7 @@ class Terminal:
 
 @pytest.mark.process
 @pytest.mark.parametrize("page", ["README.md", "docs/tutorial/getting-started.md"])
-def test_the_examples_run(page, tmp_path):
+def test_examples_run_and_print_the_documented_output(page, tmp_path):
     ports = {port: str(free_port()) for port in ("7432", "7433", "7480", "7532", "7632")}
     text = re.sub("|".join(ports), lambda found: ports[found[0]], (ROOT / page).read_text("utf-8"))
     terminal, output, compared = Terminal(tmp_path, ports), "", 0

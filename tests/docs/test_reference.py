@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_golden_page(name):
+def test_generated_page_matches_its_golden_file(name):
     path, text = ROOT / f"docs/reference/{name}.md", PAGES[name]()
     if os.environ.get(REWRITE_VARIABLE) == "1":
         path.write_text(text, "utf-8")

@@ -1,1 +1,1 @@
-"""Tests of the wire codec and of the PostgreSQL front door."""
+"""Tests of the codec and the server for PostgreSQL's wire protocol."""

@@ -1,4 +1,4 @@
-"""Fixtures shared with the driver's tests: a node of its own process."""
+"""Reuses the driver tests' fixture that starts a node process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The codec: what is built is what is read, in any pieces; garbage is an error value, bounded and in its place."""
+"""Tests of the wire codec. Messages round-trip however the bytes are split, and invalid input yields `Malformed`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ FRONTEND: list[tuple[bytes, object]] = [
 ]
 
 
-def started() -> frontend.FrontendParser:
+def parser_after_startup() -> frontend.FrontendParser:
     parser = frontend.FrontendParser()
     assert parser.feed(STARTUP) == [frontend.Startup(3, 0, {"user": "root", "database": "d"})]
     parser.trust_peer()
@@ -48,85 +48,91 @@ def started() -> frontend.FrontendParser:
 
 
 @pytest.mark.parametrize(("raw", "value"), FRONTEND, ids=[type(value).__name__ for _, value in FRONTEND])
-def test_frontend_messages_are_read_as_built(raw: bytes, value: object) -> None:
-    assert started().feed(raw) == [value]
+def test_frontend_messages_round_trip(raw: bytes, value: object) -> None:
+    assert parser_after_startup().feed(raw) == [value]
 
 
 @given(st.lists(st.integers(1, 40), min_size=1))
-def test_a_stream_reads_the_same_in_any_pieces(sizes: list[int]) -> None:
+def test_parsing_does_not_depend_on_chunk_boundaries(sizes: list[int]) -> None:
     stream = STARTUP + b"".join(raw for raw, _ in FRONTEND) * 2
     parser = frontend.FrontendParser()
-    got: list[Any] = []
+    decoded: list[Any] = []
     at = index = 0
     while at < len(stream):
         size = sizes[index % len(sizes)]
-        got += parser.feed(stream[at : at + size])
+        decoded += parser.feed(stream[at : at + size])
         at, index = at + size, index + 1
-    assert got[1:] == [value for _, value in FRONTEND] * 2
+    assert decoded[1:] == [value for _, value in FRONTEND] * 2
     assert parser.buffered_bytes == 0
 
 
 @given(TEXT, TEXT, FORMATS, VALUES, FORMATS)
-def test_bind_round_trip(
+def test_random_bind_messages_round_trip(
     portal: str, name: str, formats: tuple[int, ...], values: list[bytes | None], results: tuple[int, ...]
 ) -> None:
     raw = frontend.bind(portal, name, values, formats, results)
-    assert started().feed(raw) == [frontend.Bind(portal, name, formats, values, results)]
+    assert parser_after_startup().feed(raw) == [frontend.Bind(portal, name, formats, values, results)]
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_before_startup_give_messages_or_an_error(data: bytes) -> None:
+def test_malformed_input_before_startup_is_always_fatal(data: bytes) -> None:
     for message in frontend.FrontendParser().feed(data):
         assert not isinstance(message, Malformed) or message.fatal
 
 
 @given(st.lists(st.tuples(st.sampled_from(b"QPBDECSHdcfFXp"), st.binary(max_size=60)), max_size=8))
-def test_any_body_gives_a_message_or_an_error_in_its_place(messages: list[tuple[int, bytes]]) -> None:
-    parser = started()
+def test_frontend_parser_returns_one_message_or_error_per_random_body(
+    messages: list[tuple[int, bytes]],
+) -> None:
+    parser = parser_after_startup()
     stream = b"".join(bytes([kind]) + (len(body) + 4).to_bytes(4, "big") + body for kind, body in messages)
-    got = parser.feed(stream)
-    if not any(isinstance(message, Malformed) and message.fatal for message in got):
-        assert len(got) == len(messages)
+    decoded = parser.feed(stream)
+    if not any(isinstance(message, Malformed) and message.fatal for message in decoded):
+        assert len(decoded) == len(messages)
         assert parser.buffered_bytes == 0
 
 
 @given(st.binary(max_size=400))
-def test_a_client_survives_any_bytes(data: bytes) -> None:
+def test_backend_parser_does_not_raise_on_random_bytes(data: bytes) -> None:
     for message in backend.BackendParser().feed(data):
         assert isinstance(message, Malformed | backend.BackendMessage)
 
 
 @given(st.lists(st.tuples(st.sampled_from(b"RKCGHWdcDENAtSZTv123nIs"), st.binary(max_size=60)), max_size=8))
-def test_a_client_reads_any_body_or_says_so(messages: list[tuple[int, bytes]]) -> None:
+def test_backend_parser_returns_one_message_or_error_per_random_body(
+    messages: list[tuple[int, bytes]],
+) -> None:
     stream = b"".join(bytes([kind]) + (len(body) + 4).to_bytes(4, "big") + body for kind, body in messages)
     assert len(backend.BackendParser().feed(stream)) == len(messages)
 
 
 @given(st.lists(st.none() | st.binary(max_size=9), max_size=12), st.integers(1, 99))
-def test_joined_copy_data_keeps_its_bytes_and_its_place(bodies: list[bytes | None], size: int) -> None:
+def test_merging_copy_data_messages_preserves_bytes_and_order(bodies: list[bytes | None], size: int) -> None:
     stream = b"".join(b"c\0\0\0\4" if b is None else b"d" + struct.pack("!I", len(b) + 4) + b for b in bodies)
     stream += b"d\0\0\0\3"
     parser = frontend.FrontendParser()
     parser.feed(STARTUP)
     parser.join_copy_data()
-    *got, last = [one for at in range(0, len(stream), size) for one in parser.feed(stream[at : at + size])]
-    flat = [x for one in got for x in (one.data if isinstance(one, frontend.CopyData) else [None])]
+    *decoded, last = [
+        one for at in range(0, len(stream), size) for one in parser.feed(stream[at : at + size])
+    ]
+    flat = [x for one in decoded for x in (one.data if isinstance(one, frontend.CopyData) else [None])]
     assert flat == [x for body in bodies for x in ([None] if body is None else body)]
     assert isinstance(last, Malformed)
     if size >= len(stream) and None not in bodies:
-        assert len(got) <= 1
+        assert len(decoded) <= 1
 
 
-def test_a_bad_length_stops_the_stream() -> None:
-    parser = started()
-    got = parser.feed(frontend.SYNC + b"Q\0\0\0\3")
-    assert got[0] == frontend.Sync()
-    assert isinstance(got[1], Malformed)
-    assert got[1].fatal
+def test_invalid_message_length_is_fatal_and_stops_parsing() -> None:
+    parser = parser_after_startup()
+    decoded = parser.feed(frontend.SYNC + b"Q\0\0\0\3")
+    assert decoded[0] == frontend.Sync()
+    assert isinstance(decoded[1], Malformed)
+    assert decoded[1].fatal
     assert parser.feed(frontend.SYNC) == []
 
 
-def test_before_authentication_no_message_may_be_large() -> None:
+def test_large_message_is_rejected_before_authentication() -> None:
     parser = frontend.FrontendParser()
     parser.feed(STARTUP)
     (refused,) = parser.feed(b"p" + (frontend.UNTRUSTED_BYTES_MAX + 1).to_bytes(4, "big"))
@@ -134,22 +140,22 @@ def test_before_authentication_no_message_may_be_large() -> None:
     assert refused.error.code == "54000"
 
 
-def test_a_count_that_promises_more_than_there_is_costs_nothing() -> None:
+def test_bind_with_an_overstated_parameter_count_is_a_non_fatal_error() -> None:
     body = b"\0\0" + b"\0\0" + b"\xff\xff"
-    (refused,) = started().feed(b"B" + (len(body) + 4).to_bytes(4, "big") + body)
+    (refused,) = parser_after_startup().feed(b"B" + (len(body) + 4).to_bytes(4, "big") + body)
     assert isinstance(refused, Malformed)
     assert not refused.fatal
 
 
-def test_text_that_is_not_utf8_is_22021_and_the_stream_goes_on() -> None:
-    got = started().feed(b"Q\0\0\0\6\xff\0" + frontend.SYNC)
-    assert isinstance(got[0], Malformed)
-    assert isinstance(got[0].error, SqlError)
-    assert (got[0].error.code, got[0].fatal, got[0].kind) == ("22021", False, "Q")
-    assert got[1] == frontend.Sync()
+def test_invalid_utf8_is_a_non_fatal_error() -> None:
+    decoded = parser_after_startup().feed(b"Q\0\0\0\6\xff\0" + frontend.SYNC)
+    assert isinstance(decoded[0], Malformed)
+    assert isinstance(decoded[0].error, SqlError)
+    assert (decoded[0].error.code, decoded[0].fatal, decoded[0].kind) == ("22021", False, "Q")
+    assert decoded[1] == frontend.Sync()
 
 
-def test_first_messages() -> None:
+def test_ssl_gssenc_startup_and_cancel_requests_are_parsed() -> None:
     parser = frontend.FrontendParser()
     assert parser.feed(frontend.ssl_request()) == [frontend.SSLRequest()]
     assert parser.feed(struct.pack("!II", 8, frontend.GSSENC_CODE)) == [frontend.GSSENCRequest()]
@@ -166,20 +172,20 @@ def test_an_unknown_protocol_version_is_refused() -> None:
 
 
 @given(st.lists(st.tuples(*[st.none() | st.binary(max_size=600)] * 3), max_size=5))
-def test_rows_are_read_as_encoded(rows: list[tuple[bytes | None, ...]]) -> None:
+def test_data_rows_round_trip(rows: list[tuple[bytes | None, ...]]) -> None:
     encode = backend.row_encoder([bytes] * 3)
     assert backend.BackendParser().feed(encode(rows)) == [backend.DataRow(list(row)) for row in rows]
 
 
 @pytest.mark.parametrize("count", [0, 1, 64, 65, 300])
-def test_rows_of_any_width(count: int) -> None:
+def test_data_rows_round_trip_with_any_number_of_columns(count: int) -> None:
     row = [index if index % 3 else None for index in range(count)]
     encode = backend.row_encoder([lambda value: b"%d" % value] * count)
     want = backend.DataRow([None if value is None else b"%d" % value for value in row])
     assert backend.BackendParser().feed(encode([row, row])) == [want, want]
 
 
-def test_backend_messages_are_read_as_built() -> None:
+def test_backend_messages_round_trip() -> None:
     column = backend.Column("a", 1, 2, 23, 4, -1, 1)
     stream = [
         (backend.AUTHENTICATION_OK, backend.Authentication(0, b"")),
@@ -198,12 +204,12 @@ def test_backend_messages_are_read_as_built() -> None:
     assert backend.BackendParser().feed(b"".join(raw for raw, _ in stream)) == [value for _, value in stream]
 
 
-def test_a_zero_character_cannot_be_sent() -> None:
+def test_query_with_a_nul_character_is_rejected() -> None:
     with pytest.raises(SqlError):
         frontend.query("SELECT '\0'")
 
 
-def test_drivers_are_told_to_prepare_a_statement_again() -> None:
-    """By the name of PostgreSQL's routine; an error that says so otherwise reaches the application."""
+def test_changed_plan_error_names_the_routine_that_makes_drivers_prepare_again() -> None:
+    """Drivers recognize this error by PostgreSQL's routine name. Without it, they pass the error to the application."""
     assert b"\0RRevalidateCachedQuery\0" in error_response(sql_error("0A000", PLAN_CHANGED))
     assert b"\0R" not in error_response(sql_error("0A000", "something else"))

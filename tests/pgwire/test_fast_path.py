@@ -1,4 +1,4 @@
-"""The fast path answers with the same bytes as the connection's task: results, errors, notices, cancels, timeouts."""
+"""The fast path sends the same bytes as the regular path for results, errors, notices, cancels and timeouts."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class Client:
 
 @pytest.fixture
 def pair():
-    """Two equal databases, each with a client. Only the first batches statements."""
+    """Yield two identical databases with one client each. Only the first client has statement batching enabled."""
     with ExitStack() as stack:
         nodes = [stack.enter_context(open_embedded(None)) for _ in range(2)]
         clients = [Client(stack, node, setting) for node, setting in zip(nodes, ("on", "off"), strict=True)]
@@ -127,20 +127,20 @@ def request_for(rng, at):
     )
 
 
-def test_random_statements_and_pipelines_get_the_same_answers(pair):
-    _, nodes, (short, ordinary) = pair
+def test_fast_path_matches_the_regular_path_on_random_statements_and_pipelines(pair):
+    _, nodes, (fast, regular) = pair
     rng = random.Random(1)
     for _ in range(300):
         requests = [draw_request(rng) for _ in range(rng.choice((1, 1, 4)))]
-        assert short.ask(*requests) == ordinary.ask(*requests), requests
+        assert fast.ask(*requests) == regular.ask(*requests), requests
     everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
-    assert short.ask(everything) == ordinary.ask(everything)
+    assert fast.ask(everything) == regular.ask(everything)
     assert batched_count(nodes[0]) > 200
     assert batched_count(nodes[1]) == 0
 
 
-def test_random_transaction_blocks_get_the_same_answers(pair, monkeypatch):
-    _, _, (short, ordinary) = pair
+def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, monkeypatch):
+    _, _, (fast, regular) = pair
     described = []
     describe = FastPath.describe
     monkeypatch.setattr(FastPath, "describe", lambda *args: described.append(args) or describe(*args))
@@ -152,14 +152,14 @@ def test_random_transaction_blocks_get_the_same_answers(pair, monkeypatch):
             requests.append(request_for(rng, rng.randrange(COMMIT)) if is_statement else rng.choice(IN_BLOCK))
         requests += [request_for(rng, COMMIT), rng.choice(IN_BLOCK[:2])]
         for part in [requests] if rng.randrange(2) else [[one] for one in requests]:
-            assert short.ask(*part) == ordinary.ask(*part), requests
+            assert fast.ask(*part) == regular.ask(*part), requests
     everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
-    assert short.ask(everything) == ordinary.ask(everything)
+    assert fast.ask(everything) == regular.ask(everything)
     assert len(described) > 150
 
 
 @pytest.mark.parametrize("in_block", [False, True])
-def test_a_cached_statement_starts_in_the_sockets_callback_without_a_portal_or_context(
+def test_cached_statement_starts_in_data_received_without_allocating_a_portal_or_context(
     pair, monkeypatch, in_block
 ):
     _, _, (client, _) = pair
@@ -170,27 +170,27 @@ def test_a_cached_statement_starts_in_the_sockets_callback_without_a_portal_or_c
     client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), *requests)
     if in_block:
         client.ask(frontend.query("BEGIN"))
-    made, callers, reuse = [], [], ExecContext.reuse
+    allocated, callers, reuse = [], [], ExecContext.reuse
 
     def record_callers(*args):
         callers.append({frame.f_code.co_name for frame, _ in traceback.walk_stack(sys._getframe())})
         return reuse(*args)
 
     with monkeypatch.context() as patch:
-        # On a busy machine, admission control would put statements off to a later turn.
+        # On a busy machine, admission control would defer statements to a later iteration of the event loop.
         patch.setattr(Scheduler, "may_run", lambda *_: True)
         patch.setattr(ExecContext, "reuse", record_callers)
         for kind in (ExecContext, Portal):
-            patch.setattr(kind, "__init__", lambda self, *_: made.append(self))
+            patch.setattr(kind, "__init__", lambda self, *_: allocated.append(self))
         for request in requests * 5:
             assert b"C" in dict(client.ask(request)[0])
-    assert not made
-    # The first may arrive while the connection's task is still awake.
+    assert not allocated
+    # The first request may arrive while the connection's task is still running.
     assert ["data_received" in names for names in callers[1:]] == [True] * 9
 
 
-def test_a_batch_answers_the_end_of_a_pipeline_without_waking_the_task(pair, monkeypatch):
-    """If the task were woken, a quick client's next statement would find it awake, and so would all later ones."""
+def test_last_batched_statement_of_a_pipeline_does_not_wake_the_connection_task(pair, monkeypatch):
+    """A running task would take a quick client's next statement off the fast path, and then every later one too."""
     _, _, (client, _) = pair
     select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC
     client.ask(select, SYNC)
@@ -202,11 +202,11 @@ def test_a_batch_answers_the_end_of_a_pipeline_without_waking_the_task(pair, mon
 
     monkeypatch.setattr(PgStream, "release", record_wakeup)
     client.ask(select, select)
-    client.ask(SYNC)  # The answer is sent before the release.
+    client.ask(SYNC)  # Wait for the release, which happens after the reply is sent.
     assert woken == [True, False]
 
 
-def test_the_idle_timeout_starts_when_a_batch_has_answered(pair):
+def test_idle_timeout_starts_after_a_batched_statement_completes(pair):
     _, _, (client, _) = pair
     select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC
     client.ask(frontend.query("SET idle_session_timeout = 50"), select, select)
@@ -214,8 +214,8 @@ def test_the_idle_timeout_starts_when_a_batch_has_answered(pair):
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
-def test_a_streamed_query_by_key_gets_the_same_answer(pair, first):
-    _, _, (short, ordinary) = pair
+def test_fast_path_matches_the_regular_path_on_a_streamed_key_lookup(pair, first):
+    _, _, (fast, regular) = pair
     keys = ", ".join(map(str, range(900)))
     requests = [
         frontend.query("CREATE TABLE wide (k int PRIMARY KEY, v text)"),
@@ -223,9 +223,9 @@ def test_a_streamed_query_by_key_gets_the_same_answer(pair, first):
         frontend.query(first),
         frontend.query(f"SELECT k, v FROM wide WHERE k = ANY ('{{{keys}}}') LIMIT 1000"),
     ]
-    answers = short.ask(*requests)
+    answers = fast.ask(*requests)
     assert dict(answers[-1])[b"C"] == b"SELECT 900\0"
-    assert answers == ordinary.ask(*requests)
+    assert answers == regular.ask(*requests)
 
 
 def test_an_idle_session_does_not_keep_its_last_result(pair):
@@ -239,7 +239,7 @@ def test_an_idle_session_does_not_keep_its_last_result(pair):
 
 @pytest.mark.parametrize("in_block", [False, True])
 @pytest.mark.parametrize("ending", ["statement_timeout = 30", "lock_timeout = 30", "cancel"])
-def test_a_wait_for_a_lock_ends_with_the_same_answer(pair, ending, in_block):
+def test_fast_path_matches_the_regular_path_when_a_lock_wait_is_interrupted(pair, ending, in_block):
     stack, nodes, clients = pair
     update = frontend.bind("", "s9", [b"1", b"1"]) + frontend.describe("P", "") + frontend.execute("") + SYNC
     answers = []
@@ -261,7 +261,7 @@ def test_a_wait_for_a_lock_ends_with_the_same_answer(pair, ending, in_block):
         else:
             _, ended, _ = client.ask(frontend.query(f"SET {ending}"), update, frontend.query("RESET ALL"))
         holder.ask(frontend.query("COMMIT"))
-        # The detail of a lock timeout names the other transaction.
+        # Ignore DETAIL, which contains the id of the other transaction.
         answers.append(([(kind, body.split(b"\0D")[0]) for kind, body in ended], client.ask(update)))
     assert answers[0] == answers[1]
     assert [kind for kind, _ in answers[0][0]] == [b"2", b"T", b"E", b"Z"]

@@ -14,20 +14,20 @@ from uuid import UUID
 import psycopg
 import pytest
 
-BOUND_S = 240
+TIMEOUT_S = 240
 
 pytestmark = pytest.mark.process
 
 
 def run(program: str, *arguments: str, stdin: str | None = None) -> str:
-    """Run a client; its standard output. Anything but success is a failure that shows what it said."""
+    """Run a client program and return its standard output. Fail with its standard error if it does not succeed."""
     if shutil.which(program) is None:
         pytest.skip(f"{program} is not installed (Debian: postgresql-client, postgresql-contrib)")
     environment = {**os.environ, "PGCONNECT_TIMEOUT": "10", "PSQLRC": "/dev/null"}
     done = subprocess.run(
-        [program, *arguments], input=stdin, capture_output=True, text=True, timeout=BOUND_S, env=environment
+        [program, *arguments], input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, env=environment
     )
-    assert done.returncode == 0, f"{program} {arguments} said {done.stderr}"
+    assert done.returncode == 0, f"{program} {arguments} failed: {done.stderr}"
     return done.stdout
 
 
@@ -72,18 +72,18 @@ def test_psql_describes_a_table(url: str) -> None:
     assert "defaultdb" in psql(url, "\\l")
 
 
-def test_psql_shows_errors_in_place(url: str) -> None:
+def test_psql_points_to_the_error_position(url: str) -> None:
     if shutil.which("psql") is None:
         pytest.skip("psql is not installed (Debian: postgresql-client)")
     done = subprocess.run(
-        ["psql", url, "-X", "-c", "SELECT nothing"], capture_output=True, text=True, timeout=BOUND_S
+        ["psql", url, "-X", "-c", "SELECT nothing"], capture_output=True, text=True, timeout=TIMEOUT_S
     )
     assert done.returncode == 1
     assert 'column "nothing" does not exist\nLINE 1: SELECT nothing\n               ^' in done.stderr
 
 
 @pytest.mark.parametrize("binary", [False, True])
-def test_psycopg_values_return_as_sent(url: str, binary: bool) -> None:
+def test_psycopg_values_round_trip_unchanged(url: str, binary: bool) -> None:
     columns = {
         "s smallint": 7,
         "i int": -(2**31),
@@ -101,13 +101,13 @@ def test_psycopg_values_return_as_sent(url: str, binary: bool) -> None:
     marks = ", ".join(["%b" if binary else "%s"] * len(columns))
     with psycopg.connect(url) as conn, conn.cursor(binary=binary) as cursor:
         cursor.execute(f"CREATE TABLE clients ({', '.join(columns)})")
-        for _ in range(7):  # beyond psycopg's threshold for preparing
+        for _ in range(7):  # often enough for psycopg to prepare the statement
             cursor.execute(f"INSERT INTO clients VALUES ({marks})", tuple(columns.values()))
         cursor.execute("SELECT * FROM clients")
         assert cursor.fetchall() == [tuple(columns.values())] * 7
 
 
-def test_psycopg_pipeline_copy_and_server_errors(url: str) -> None:
+def test_psycopg_can_use_pipelines_copy_and_error_diagnostics(url: str) -> None:
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("CREATE TABLE clients (a int PRIMARY KEY, b text)")
         with conn.cursor().copy("COPY clients FROM STDIN") as copy:
@@ -125,7 +125,7 @@ def test_psycopg_pipeline_copy_and_server_errors(url: str) -> None:
         assert caught.value.diag.table_name == "clients"
 
 
-def test_pgbench_in_all_modes(node_url: str) -> None:
+def test_pgbench_keeps_balances_consistent_in_all_protocol_modes(node_url: str) -> None:
     run("pgbench", "-i", "-s", "1", "-q", node_url)
     assert psql(node_url, "SELECT count(*), sum(abalance) FROM pgbench_accounts", "-A", "-t") == "100000|0\n"
     keep: tuple[str, ...] = ()
@@ -135,7 +135,7 @@ def test_pgbench_in_all_modes(node_url: str) -> None:
             shown = run("pgbench", *how, node_url)
             assert "number of transactions actually processed: 40/40" in shown, f"{mode} {script}: {shown}"
             assert "number of failed transactions: 0" in shown
-            keep = ("-n",)  # the first run empties the history, as pgbench does; the others add to it
+            keep = ("-n",)  # only the first run truncates pgbench_history
     balances = (
         "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history), "
         "(SELECT count(*) FROM pgbench_history)"
@@ -159,7 +159,7 @@ def test_pgbench_in_all_modes(node_url: str) -> None:
     psql(node_url, "DROP TABLE pgbench_accounts, pgbench_branches, pgbench_history, pgbench_tellers")
 
 
-def test_a_prepared_statement_takes_the_labels_that_another_session_has_changed(url: str) -> None:
+def test_prepared_statement_sees_enum_labels_renamed_by_another_session(url: str) -> None:
     with psycopg.connect(url, autocommit=True) as conn, psycopg.connect(url, autocommit=True) as other:
         conn.execute("CREATE TYPE level AS ENUM ('low')")
         assert conn.execute("SELECT %s::level", ["low"], prepare=True).fetchall() == [("low",)]

@@ -1,6 +1,6 @@
-"""The front door over real sockets: message flow, errors, pipelining, COPY, cancel, limits, shutdown.
+"""Tests of `PgServer` over real sockets: message flow, errors, pipelining, COPY, cancel, limits and shutdown.
 
-References are to PostgreSQL 15's documentation, chapter 55.2.
+The expected behavior is in section 55.2 of PostgreSQL 15's manual.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from txndb.server.pg.stream import QUEUE_BYTES_MAX
 
 @pytest.fixture
 def server() -> Iterator[Serving]:
-    with serving() as made:
-        yield made
+    with serving() as running:
+        yield running
 
 
 class Raw:
-    """A client that says exactly what a test tells it."""
+    """A client that sends raw protocol messages."""
 
     def __init__(
         self, port: int, user: str = "root", database: str = "defaultdb", start: bool = True
@@ -49,21 +49,21 @@ class Raw:
         self.sock.sendall(b"".join(data))
 
     def read(self) -> list[Any]:
-        """What one receive brings, or several if a message is longer; nothing at the end."""
+        """Receive until at least one message is complete, and return the messages. Return an empty list at EOF."""
         while data := self.sock.recv(1 << 20):
-            if got := self.parser.feed(data):
-                return got
+            if replies := self.parser.feed(data):
+                return replies
         return []
 
     def until_ready(self, count: int = 1) -> list[Any]:
-        """Messages up to the count-th ReadyForQuery, or to the end of the connection."""
-        got: list[Any] = []
-        while sum(isinstance(message, ReadyForQuery) for message in got) < count:
+        """Return the messages up to the `count`-th ReadyForQuery, or up to EOF."""
+        replies: list[Any] = []
+        while sum(isinstance(message, ReadyForQuery) for message in replies) < count:
             more = self.read()
             if not more:
-                return got
-            got += more
-        return got
+                return replies
+            replies += more
+        return replies
 
     def __enter__(self) -> Raw:
         return self
@@ -74,8 +74,8 @@ class Raw:
 
 @pytest.fixture
 def raw(server: Serving) -> Iterator[Raw]:
-    with Raw(server.port) as made:
-        yield made
+    with Raw(server.port) as client:
+        yield client
 
 
 def codes(messages: list[Any]) -> list[str]:
@@ -91,19 +91,19 @@ def extended(sql: str, *params: bytes | None, rows: int = 0) -> bytes:
     )
 
 
-def test_simple_query_gives_each_statement_in_order(raw: Raw) -> None:
+def test_simple_query_returns_the_result_of_each_statement_in_order(raw: Raw) -> None:
     raw.send(frontend.query("SELECT 1; SELECT 'x', NULL"))
-    got = raw.until_ready()
-    assert [m.values for m in got if isinstance(m, DataRow)] == [[b"1"], [b"x", None]]
-    assert got[-1] == ReadyForQuery("I")
+    replies = raw.until_ready()
+    assert [m.values for m in replies if isinstance(m, DataRow)] == [[b"1"], [b"x", None]]
+    assert replies[-1] == ReadyForQuery("I")
 
 
-def test_an_empty_query_is_answered_as_such(raw: Raw) -> None:
+def test_empty_query_gets_an_empty_query_response(raw: Raw) -> None:
     raw.send(frontend.query("  ;"))
     assert raw.until_ready() == [Done("I"), ReadyForQuery("I")]
 
 
-def test_an_extended_batch_is_answered_by_one_write(raw: Raw) -> None:
+def test_extended_query_replies_are_sent_in_one_write(raw: Raw) -> None:
     raw.send(extended("SELECT 5"), frontend.SYNC)
     assert raw.read() == [
         Done("1"),
@@ -116,7 +116,7 @@ def test_an_extended_batch_is_answered_by_one_write(raw: Raw) -> None:
 
 
 def test_after_an_error_everything_up_to_sync_is_skipped(raw: Raw) -> None:
-    """Reference: 55.2.3."""
+    """See section 55.2.3 of PostgreSQL 15's manual."""
     raw.send(
         extended("SELEC"),
         frontend.query("SELECT 1"),
@@ -125,29 +125,29 @@ def test_after_an_error_everything_up_to_sync_is_skipped(raw: Raw) -> None:
         extended("SELECT 3"),
     )
     raw.send(frontend.SYNC)
-    got = raw.until_ready(2)
-    assert codes(got) == ["42601"]
-    assert [m.values for m in got if isinstance(m, DataRow)] == [[b"3"]]
+    replies = raw.until_ready(2)
+    assert codes(replies) == ["42601"]
+    assert [m.values for m in replies if isinstance(m, DataRow)] == [[b"3"]]
 
 
-def test_a_failed_commit_at_sync_withdraws_the_completion(server: Serving, raw: Raw) -> None:
+def test_failed_commit_at_sync_suppresses_command_complete(server: Serving, raw: Raw) -> None:
     server.sessions[0].fail_sync = RetryError("lost against another transaction", detail="which")
     raw.send(extended("SELECT 5"), frontend.SYNC)
-    got = raw.until_ready()
-    assert codes(got) == ["40001"]
-    assert not any(isinstance(message, CommandComplete) for message in got)
+    replies = raw.until_ready()
+    assert codes(replies) == ["40001"]
+    assert not any(isinstance(message, CommandComplete) for message in replies)
 
 
 def test_a_portal_is_suspended_at_its_row_limit(raw: Raw) -> None:
     raw.send(
         extended("SELECT 1 UNION SELECT 2 UNION SELECT 3", rows=2), frontend.execute("", 2), frontend.SYNC
     )
-    got = raw.until_ready()
-    assert [m.values for m in got if isinstance(m, DataRow)] == [[b"1"], [b"2"], [b"3"]]
-    assert [m for m in got if m == Done("s")] == [Done("s")]
+    replies = raw.until_ready()
+    assert [m.values for m in replies if isinstance(m, DataRow)] == [[b"1"], [b"2"], [b"3"]]
+    assert [m for m in replies if m == Done("s")] == [Done("s")]
 
 
-def test_the_session_is_told_when_a_sync_follows_at_once(server: Serving, raw: Raw) -> None:
+def test_execute_is_marked_final_only_if_sync_follows_immediately(server: Serving, raw: Raw) -> None:
     one = frontend.bind("", "", []) + frontend.execute("")
     raw.send(frontend.parse("", "SELECT 1"), one, one, frontend.SYNC)
     raw.until_ready()
@@ -155,8 +155,8 @@ def test_the_session_is_told_when_a_sync_follows_at_once(server: Serving, raw: R
 
 
 @pytest.mark.parametrize("simple", [True, False])
-def test_the_node_has_turns_within_a_batch(server: Serving, raw: Raw, simple: bool) -> None:
-    """Its heartbeats must not wait for the end of what one client has sent at once."""
+def test_long_pipeline_yields_to_the_event_loop(server: Serving, raw: Raw, simple: bool) -> None:
+    """The node's heartbeats must not be delayed until a client's whole pipeline has run."""
     session, count = server.sessions[0], 500
     run = session._run
     ran: list[str] = []
@@ -179,37 +179,37 @@ def test_the_node_has_turns_within_a_batch(server: Serving, raw: Raw, simple: bo
     assert turns[0] < 10
 
 
-def test_rows_of_other_columns_than_described_are_0a000(raw: Raw) -> None:
+def test_prepared_statement_fails_if_its_result_columns_changed(raw: Raw) -> None:
     raw.send(frontend.query("CREATE TABLE t (a)"), frontend.query("INSERT INTO t VALUES (1)"))
     raw.send(frontend.parse("s", "SELECT * FROM t"), frontend.SYNC)
     run = frontend.bind("", "s", []) + frontend.execute("") + frontend.SYNC
     raw.send(run, frontend.query("ALTER TABLE t ADD COLUMN b DEFAULT 'x'"), run)
-    got = raw.until_ready(6)
-    assert codes(got) == ["0A000"]
-    assert [m.values for m in got if isinstance(m, DataRow)] == [[b"1"]]
+    replies = raw.until_ready(6)
+    assert codes(replies) == ["0A000"]
+    assert [m.values for m in replies if isinstance(m, DataRow)] == [[b"1"]]
 
 
 UNSENDABLE = "SELECT x'00' UNION ALL SELECT 5"
-"""Its column is bytea by its first row."""
+"""A query whose second row cannot be encoded, because the first row makes the column bytea."""
 
 
-def test_a_value_that_cannot_be_sent_is_an_error_of_its_statement(server: Serving, raw: Raw) -> None:
+def test_unencodable_value_fails_the_statement_but_not_the_connection(server: Serving, raw: Raw) -> None:
     raw.send(frontend.query(UNSENDABLE))
-    got = raw.until_ready()
-    assert (codes(got), got[-1]) == (["XX000"], ReadyForQuery("I"))
+    replies = raw.until_ready()
+    assert (codes(replies), replies[-1]) == (["XX000"], ReadyForQuery("I"))
     raw.send(extended(UNSENDABLE), frontend.SYNC, extended("SELECT 3"), frontend.SYNC)
-    got = raw.until_ready(2)
-    assert codes(got) == ["XX000"]
-    assert [m.values for m in got if isinstance(m, DataRow)] == [[b"3"]]
+    replies = raw.until_ready(2)
+    assert codes(replies) == ["XX000"]
+    assert [m.values for m in replies if isinstance(m, DataRow)] == [[b"3"]]
     raw.send(frontend.query("BEGIN"), frontend.query(UNSENDABLE))
-    got = raw.until_ready(2)
-    assert (codes(got), got[-1]) == (["XX000"], ReadyForQuery("E"))
+    replies = raw.until_ready(2)
+    assert (codes(replies), replies[-1]) == (["XX000"], ReadyForQuery("E"))
 
 
 @pytest.mark.parametrize(
     ("fault", "code"), [(MemoryError, "53200"), (RecursionError, "54000"), (TypeError, "XX000")]
 )
-def test_any_exception_of_a_query_is_answered_and_fails_its_block(
+def test_python_exception_is_sent_as_an_error_and_aborts_the_transaction(
     server: Serving, raw: Raw, fault: type[Exception], code: str
 ) -> None:
     def too_large(word: str, sql: str, params: Any) -> Any:
@@ -219,12 +219,12 @@ def test_any_exception_of_a_query_is_answered_and_fails_its_block(
     raw.until_ready()
     server.sessions[0]._run = too_large  # type: ignore[method-assign]
     raw.send(frontend.query("SELECT 1"))
-    got = raw.until_ready()
-    assert (codes(got), got[-1]) == ([code], ReadyForQuery("E"))
+    replies = raw.until_ready()
+    assert (codes(replies), replies[-1]) == ([code], ReadyForQuery("E"))
 
 
 @pytest.mark.parametrize("step", ["prepare", "bind", "run_portal", "sync"])
-def test_an_internal_error_in_an_extended_batch_is_logged_and_the_connection_goes_on(
+def test_internal_error_in_an_extended_query_is_logged_and_keeps_the_connection_usable(
     server: Serving, raw: Raw, step: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(*args: Any, **options: Any) -> Any:
@@ -233,29 +233,29 @@ def test_an_internal_error_in_an_extended_batch_is_logged_and_the_connection_goe
 
     setattr(server.sessions[0], step, broken)
     raw.send(extended("SELECT 1"), frontend.SYNC, extended("SELECT 3"), frontend.SYNC)
-    got = raw.until_ready(2)
-    assert (codes(got), got[-1]) == (["XX000"], ReadyForQuery("I"))
-    assert DataRow([b"3"]) in got
+    replies = raw.until_ready(2)
+    assert (codes(replies), replies[-1]) == (["XX000"], ReadyForQuery("I"))
+    assert DataRow([b"3"]) in replies
     assert "TypeError: a bug" in caplog.text
 
 
-def test_a_long_batch_is_answered_before_its_sync(raw: Raw) -> None:
-    """The answers of a batch without Sync are bounded: they leave in pieces."""
+def test_long_pipeline_gets_replies_before_sync(raw: Raw) -> None:
+    """The server flushes replies in chunks, so a pipeline without Sync cannot buffer unlimited output."""
     one = frontend.bind("", "", []) + frontend.execute("")
     raw.send(frontend.parse("", "SELECT 1"), one * 1000)
-    got = raw.read()
-    assert got[0] == Done("1")
+    replies = raw.read()
+    assert replies[0] == Done("1")
     raw.send(frontend.SYNC)
-    got += raw.until_ready()
-    assert sum(message == DataRow([b"1"]) for message in got) == 1000
+    replies += raw.until_ready()
+    assert sum(message == DataRow([b"1"]) for message in replies) == 1000
 
 
-def test_binary_results_and_parameters(raw: Raw) -> None:
+def test_binary_parameter_is_described_and_decoded(raw: Raw) -> None:
     raw.send(frontend.parse("", "SELECT $1", (20,)), frontend.describe("S", ""))
     raw.send(frontend.bind("", "", [(7).to_bytes(8, "big")], (1,), (0,)), frontend.execute(""), frontend.SYNC)
-    got = raw.until_ready()
-    assert backend.ParameterDescription((20,)) in got
-    assert DataRow([b"7"]) in got
+    replies = raw.until_ready()
+    assert backend.ParameterDescription((20,)) in replies
+    assert DataRow([b"7"]) in replies
 
 
 @pytest.mark.parametrize(
@@ -271,25 +271,27 @@ def test_binary_results_and_parameters(raw: Raw) -> None:
         (frontend.password(b""), "08P01"),
     ],
 )
-def test_refusals_found_at_the_door(server: Serving, raw: Raw, request_: bytes, code: str) -> None:
+def test_invalid_protocol_request_aborts_the_transaction(
+    server: Serving, raw: Raw, request_: bytes, code: str
+) -> None:
     raw.send(frontend.query("BEGIN"), request_, frontend.execute(""), frontend.SYNC)
-    got = raw.until_ready(2)
-    assert codes(got) == [code]
-    assert got[-1] == ReadyForQuery("E"), "the session's transaction failed with it"
+    replies = raw.until_ready(2)
+    assert codes(replies) == [code]
+    assert replies[-1] == ReadyForQuery("E"), "the error must abort the transaction"
     assert code in [error.code for error in server.sessions[0].failures]
 
 
-def test_a_simple_query_that_is_not_utf8_is_answered(raw: Raw) -> None:
+def test_query_with_invalid_utf8_fails_and_keeps_the_connection_usable(raw: Raw) -> None:
     raw.send(b"Q\0\0\0\6\xff\0", frontend.query("SELECT 1"))
-    got = raw.until_ready(2)
-    assert codes(got) == ["22021"]
-    assert DataRow([b"1"]) in got
+    replies = raw.until_ready(2)
+    assert codes(replies) == ["22021"]
+    assert DataRow([b"1"]) in replies
 
 
-def test_bytes_out_of_step_end_the_connection(raw: Raw) -> None:
+def test_unknown_message_type_closes_the_connection(raw: Raw) -> None:
     raw.send(b"?\0\0\0\4")
-    got = raw.until_ready()
-    assert got[0].fields["S"] == "FATAL"
+    replies = raw.until_ready()
+    assert replies[0].fields["S"] == "FATAL"
     assert raw.read() == []
 
 
@@ -306,7 +308,7 @@ def test_unknown_roles_and_databases_are_refused(
     assert server.call(lambda: asyncio.sleep(0, server.server.connection_count)) == 0
 
 
-def test_one_connection_too_many_is_53300_and_a_place_is_given_back() -> None:
+def test_connection_over_the_limit_is_rejected_until_another_closes() -> None:
     with serving(limits=NodeLimits(connections=1)) as server:
         with Raw(server.port), Raw(server.port, start=False) as second:
             second.send(frontend.startup({"user": "root", "database": "defaultdb"}))
@@ -317,13 +319,13 @@ def test_one_connection_too_many_is_53300_and_a_place_is_given_back() -> None:
 
 
 async def _until(condition: Any) -> None:
-    """Let the loop turn until the condition holds."""
+    """Yield to the event loop until the condition holds."""
     async with asyncio.timeout(BOUND_S):
-        while not condition():  # noqa: ASYNC110 - conditions of code that knows no events of ours
+        while not condition():  # noqa: ASYNC110 - the server has no event to wait on
             await asyncio.sleep(0)
 
 
-def test_encryption_requests_are_answered_no(server: Serving) -> None:
+def test_ssl_request_is_declined_when_tls_is_not_configured(server: Serving) -> None:
     with Raw(server.port, start=False) as client:
         client.send(frontend.ssl_request())
         assert client.sock.recv(1) == b"N"
@@ -331,7 +333,7 @@ def test_encryption_requests_are_answered_no(server: Serving) -> None:
         assert client.until_ready()[-1] == ReadyForQuery("I")
 
 
-def test_start_up_settings_reach_the_session(server: Serving) -> None:
+def test_startup_parameters_are_passed_to_the_session(server: Serving) -> None:
     with Raw(server.port, start=False) as client:
         options = "-c statement_timeout=5s --search-path=a\\ b"
         start = {
@@ -342,29 +344,29 @@ def test_start_up_settings_reach_the_session(server: Serving) -> None:
             "_pq_.x": "1",
         }
         client.send(frontend.startup(start))
-        got = client.until_ready()
+        replies = client.until_ready()
     assert server.sessions[0].options == {
         "application_name": "me",
         "statement_timeout": "5s",
         "search_path": "a b",
     }
-    assert backend.Negotiate(0, ("_pq_.x",)) in got
-    reported = {m.name: m.value for m in got if isinstance(m, backend.ParameterStatus)}
+    assert backend.Negotiate(0, ("_pq_.x",)) in replies
+    reported = {m.name: m.value for m in replies if isinstance(m, backend.ParameterStatus)}
     assert reported["application_name"] == "me"
     assert reported["session_authorization"] == "root"
     assert "crdb_version" not in reported
 
 
-def test_a_changed_parameter_is_reported(raw: Raw) -> None:
+def test_changed_setting_is_reported_with_parameter_status(raw: Raw) -> None:
     raw.send(frontend.query("SET TimeZone = 'Asia/Tokyo'"))
     assert backend.ParameterStatus("TimeZone", "Asia/Tokyo") in raw.until_ready()
 
 
-def test_notices_come_before_the_completion(raw: Raw) -> None:
+def test_notices_are_sent_before_command_complete(raw: Raw) -> None:
     raw.send(frontend.query("NOTICE me"))
-    got = raw.until_ready()
-    assert isinstance(got[0], backend.NoticeResponse)
-    assert got[0].fields == {"S": "NOTICE", "V": "NOTICE", "C": "00000", "M": "look here", "H": "there"}
+    replies = raw.until_ready()
+    assert isinstance(replies[0], backend.NoticeResponse)
+    assert replies[0].fields == {"S": "NOTICE", "V": "NOTICE", "C": "00000", "M": "look here", "H": "there"}
 
 
 def test_cancel_needs_the_right_secret(server: Serving, raw: Raw) -> None:
@@ -380,7 +382,7 @@ def test_cancel_needs_the_right_secret(server: Serving, raw: Raw) -> None:
     assert codes(raw.until_ready()) == ["57014"]
 
 
-def test_a_lost_client_ends_its_statement_and_session(server: Serving) -> None:
+def test_client_disconnect_cancels_the_statement_and_closes_the_session(server: Serving) -> None:
     with Raw(server.port) as client:
         client.send(frontend.query("SELECT hang()"))
         server.call(lambda: _until(lambda: server.sessions[0].hanging.is_set()))
@@ -388,8 +390,8 @@ def test_a_lost_client_ends_its_statement_and_session(server: Serving) -> None:
     assert server.server.connection_count == 0
 
 
-def _recorded(session: FakeSession) -> list[str]:
-    """The statements that it runs from here on."""
+def _record_statements(session: FakeSession) -> list[str]:
+    """Return a list that collects the statements that the session runs from now on."""
     run, ran = session._run, list[str]()
 
     def recorded(word: str, sql: str, params: Any) -> Any:
@@ -400,10 +402,10 @@ def _recorded(session: FakeSession) -> list[str]:
     return ran
 
 
-def test_what_a_lost_client_has_queued_is_not_begun(server: Serving) -> None:
-    """Each of its statements still ran, with its locks, for nobody."""
+def test_queued_statements_do_not_run_after_the_client_disconnects(server: Serving) -> None:
+    """Running them would take locks for a client that can no longer receive the results."""
     with Raw(server.port) as client:
-        ran = _recorded(server.sessions[0])
+        ran = _record_statements(server.sessions[0])
         client.send(frontend.query("SELECT hang()"), frontend.query("CREATE TABLE t (a)"))
         server.call(lambda: _until(lambda: server.sessions[0].hanging.is_set()))
     server.call(lambda: _until(lambda: server.sessions[0].closed))
@@ -411,8 +413,8 @@ def test_what_a_lost_client_has_queued_is_not_begun(server: Serving) -> None:
 
 
 @pytest.mark.parametrize("sql", ["DEALLOCATE a", "DEALLOCATE ALL", "DISCARD ALL"])
-def test_a_statement_that_sql_has_ended_counts_no_more(sql: str) -> None:
-    """The connection's own table kept it: after enough of them every Parse was refused."""
+def test_deallocated_statement_does_not_count_toward_the_prepared_statement_limit(sql: str) -> None:
+    """If the connection kept counting deallocated statements, it would eventually reject every Parse."""
     with serving(limits=NodeLimits(prepared_statements=1)) as server:
         server.server.new_session = lambda user, database, options: Database().session()
         with Raw(server.port) as client:
@@ -423,14 +425,14 @@ def test_a_statement_that_sql_has_ended_counts_no_more(sql: str) -> None:
             assert codes(client.until_ready(3)) == ["26000"]
 
 
-def test_copy_both_ways(raw: Raw) -> None:
+def test_copy_in_and_copy_out_transfer_rows(raw: Raw) -> None:
     raw.send(frontend.query("CREATE TABLE t (a)"), frontend.query("COPY t FROM STDIN"))
     raw.send(frontend.copy_data(b"1\n2"), frontend.copy_data(b"2\n"), frontend.FLUSH, frontend.COPY_DONE)
     assert CommandComplete("COPY 2") in raw.until_ready(2)
     raw.send(frontend.query("COPY t TO STDOUT"))
-    got = raw.until_ready()
-    assert [m.data for m in got if isinstance(m, frontend.CopyData)] == [b"1\n", b"22\n"]
-    assert CommandComplete("COPY 2") in got
+    replies = raw.until_ready()
+    assert [m.data for m in replies if isinstance(m, frontend.CopyData)] == [b"1\n", b"22\n"]
+    assert CommandComplete("COPY 2") in replies
 
 
 @pytest.mark.parametrize(
@@ -441,15 +443,17 @@ def test_copy_both_ways(raw: Raw) -> None:
         (frontend.query("SELECT 1"), "08P01"),
     ],
 )
-def test_a_failed_copy_is_one_error_and_the_rest_is_ignored(raw: Raw, data: bytes, code: str) -> None:
+def test_failed_copy_sends_one_error_and_discards_the_remaining_data(
+    raw: Raw, data: bytes, code: str
+) -> None:
     raw.send(frontend.query("CREATE TABLE t (a)"), frontend.query("COPY t FROM STDIN"), data)
     assert codes(raw.until_ready(2)) == [code]
     raw.send(frontend.query("SELECT 1"))
     assert DataRow([b"1"]) in raw.until_ready()
 
 
-def test_a_client_that_sends_without_reading_is_held_up(server: Serving, raw: Raw) -> None:
-    """Reading stops at the queue's bound, and everything is answered once the client reads."""
+def test_client_that_sends_without_reading_gets_backpressure(server: Serving, raw: Raw) -> None:
+    """The server stops reading when its queue is full, and answers the queued queries once the client reads."""
     raw.send(frontend.query("SELECT hang()"))
     server.call(lambda: _until(lambda: server.sessions[0].hanging.is_set()))
     query = frontend.query("SELECT '" + "x" * 60_000 + "'")
@@ -457,27 +461,29 @@ def test_a_client_that_sends_without_reading_is_held_up(server: Serving, raw: Ra
     sent = 0
     with pytest.raises(TimeoutError):
         while True:
-            sent += raw.sock.send(query[sent % len(query) :])  # what did not go last time goes first
+            sent += raw.sock.send(query[sent % len(query) :])  # resume after a partial send
     assert sent > QUEUE_BYTES_MAX
     raw.sock.settimeout(BOUND_S)
     server._loop.call_soon_threadsafe(server.sessions[0].cancel)
-    got = raw.until_ready(sent // len(query))
-    assert sum(isinstance(message, DataRow) for message in got) >= sent // len(query) - 1
+    replies = raw.until_ready(sent // len(query))
+    assert sum(isinstance(message, DataRow) for message in replies) >= sent // len(query) - 1
 
 
-def test_many_rows_reach_a_slow_reader(raw: Raw) -> None:
+def test_large_result_arrives_complete_and_in_order(raw: Raw) -> None:
     count = 40_000
     series = f"WITH RECURSIVE s(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM s WHERE a < {count})"
     raw.send(frontend.query(f"{series} SELECT a, '{'y' * 200}' FROM s"))
-    got = raw.until_ready()
-    values = [m.values[0] for m in got if isinstance(m, DataRow)]
+    replies = raw.until_ready()
+    values = [m.values[0] for m in replies if isinstance(m, DataRow)]
     assert values == [b"%d" % number for number in range(1, count + 1)]
 
 
 @pytest.mark.parametrize("result_bytes", [1_000_000, 10_000])
-def test_a_script_waits_for_a_client_that_does_not_read(server: Serving, raw: Raw, result_bytes: int) -> None:
-    """Only within one result did it wait: what many of one row each gave was all kept."""
-    ran, count = _recorded(server.sessions[0]), 20_000_000 // result_bytes
+def test_multi_statement_query_pauses_while_the_client_does_not_read(
+    server: Serving, raw: Raw, result_bytes: int
+) -> None:
+    """Backpressure must also apply between statements, or the server would buffer any number of one-row results."""
+    ran, count = _record_statements(server.sessions[0]), 20_000_000 // result_bytes
     raw.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
     raw.send(frontend.query(f"SELECT hex(zeroblob({result_bytes // 2}));" * count))
     (connection,) = server.server._connections.values()
@@ -493,9 +499,9 @@ def test_drain_ends_idle_connections_at_once_and_others_after_their_transaction(
         draining = asyncio.run_coroutine_threadsafe(server.server.drain(BOUND_S), server._loop)
         assert codes(idle.until_ready()) == ["57P01"]
         busy.send(frontend.query("COMMIT"))
-        got = busy.until_ready(2)
-        assert CommandComplete("COMMIT") in got
-        assert codes(got) == ["57P01"]
+        replies = busy.until_ready(2)
+        assert CommandComplete("COMMIT") in replies
+        assert codes(replies) == ["57P01"]
         draining.result(BOUND_S)
     with pytest.raises(OSError):
         Raw(server.port)
@@ -513,10 +519,10 @@ def test_drain_ends_idle_connections_at_once_and_others_after_their_transaction(
     ],
     ids=["copy", "batch"],
 )
-def test_drain_lets_what_is_half_said_come_to_its_end(
+def test_drain_lets_a_copy_or_pipeline_in_progress_finish(
     server: Serving, begun: bytes, answer: type, rest: bytes
 ) -> None:
-    """A COPY outside a block was ended at once, for the session is in no transaction that ReadyForQuery tells of."""
+    """These sessions are busy, although they are outside a transaction block and their status is idle."""
     with Raw(server.port) as idle, Raw(server.port) as busy:
         busy.send(frontend.query("CREATE TABLE t (a)"))
         busy.until_ready()
@@ -525,13 +531,13 @@ def test_drain_lets_what_is_half_said_come_to_its_end(
         draining = asyncio.run_coroutine_threadsafe(server.server.drain(BOUND_S), server._loop)
         assert codes(idle.until_ready()) == ["57P01"]
         busy.send(rest)
-        got = busy.until_ready(2)
-        assert ReadyForQuery("I") in got
-        assert codes(got) == ["57P01"]
+        replies = busy.until_ready(2)
+        assert ReadyForQuery("I") in replies
+        assert codes(replies) == ["57P01"]
         draining.result(BOUND_S)
 
 
-def test_close_ends_a_transaction_with_57p01(server: Serving) -> None:
+def test_server_close_ends_an_open_transaction_with_admin_shutdown(server: Serving) -> None:
     with Raw(server.port) as busy:
         busy.send(frontend.query("BEGIN"))
         busy.until_ready()
@@ -540,7 +546,7 @@ def test_close_ends_a_transaction_with_57p01(server: Serving) -> None:
     assert server.sessions[0].closed
 
 
-def test_psycopg_pipeline_prepared_and_errors(server: Serving) -> None:
+def test_psycopg_can_use_pipelines_prepared_statements_and_error_positions(server: Serving) -> None:
     where = f"host=127.0.0.1 port={server.port} user=root dbname=defaultdb"
     with psycopg.connect(where, autocommit=True, prepare_threshold=1) as conn:
         for number in range(5):
@@ -554,7 +560,7 @@ def test_psycopg_pipeline_prepared_and_errors(server: Serving) -> None:
         assert conn.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_garbage_never_stops_the_server(server: Serving) -> None:
+def test_server_keeps_running_after_garbage_input(server: Serving) -> None:
     for data in (b"GET / HTTP/1.1\r\n\r\n", b"\0" * 64, b"\xff" * 64, frontend.startup({"user": "root"})[:9]):
         with Raw(server.port, start=False) as client:
             client.send(data)

@@ -1,4 +1,4 @@
-"""A connection's stream limits how much COPY data it parses before the node's other work gets a turn."""
+"""`PgStream` limits how much COPY data it parses before it yields to the node's other work."""
 
 import struct
 from unittest.mock import Mock
@@ -8,7 +8,7 @@ from txndb.pgwire import frontend
 from txndb.server.pg.stream import COPY_BYTES_MAX, PgStream
 
 
-def test_lines_of_copy_data_are_queued_as_one_message_and_pause_reading() -> None:
+def test_copy_data_is_merged_into_one_message_and_pauses_reading_at_the_limit() -> None:
     transport = Mock(get_extra_info=lambda name: None)
     stream = PgStream(NodeLimits(), Mock())
     stream.connection_made(transport)

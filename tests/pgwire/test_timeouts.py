@@ -1,4 +1,4 @@
-"""PostgreSQL's timeouts over real connections: what each ends, with which error, and what is left afterwards."""
+"""Tests of lock, statement, transaction and idle timeouts over real connections."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 import txndb
 from txndb.server.embedded import open_embedded
 
-BOUND_S = 30
+TIMEOUT_S = 30
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def table(node_url: str) -> Iterator[str]:
 
 
 def _holder(url: str) -> psycopg.Connection:
-    """An older transaction that holds row 1 and idles."""
+    """Return a connection whose idle transaction holds the lock on row 1."""
     holder = psycopg.connect(url)
     holder.execute("UPDATE waits SET v = 11 WHERE k = 1")
     return holder
@@ -49,7 +49,7 @@ def _sqlstate(connection: psycopg.Connection, sql: str) -> str | None:
         "CREATE INDEX ON waits (v)",
     ],
 )
-def test_lock_timeout_ends_the_wait_with_55p03_and_the_statement_alone(table: str, statement: str) -> None:
+def test_lock_timeout_fails_only_the_waiting_statement(table: str, statement: str) -> None:
     with _holder(table) as holder, psycopg.connect(table, autocommit=True) as waiter:
         waiter.execute("SET lock_timeout = '50ms'")
         assert _sqlstate(waiter, statement) == "55P03"
@@ -60,7 +60,7 @@ def test_lock_timeout_ends_the_wait_with_55p03_and_the_statement_alone(table: st
         assert waiter.execute("SELECT v FROM waits WHERE k = 1").fetchone() == (12,)
 
 
-def test_lock_timeout_says_how_long_and_behind_whom(table: str) -> None:
+def test_lock_timeout_error_reports_the_wait_time_and_the_blocking_transaction(table: str) -> None:
     with _holder(table) as holder, psycopg.connect(table, autocommit=True) as waiter:
         waiter.execute("SET lock_timeout = 50")
         with pytest.raises(psycopg.errors.LockNotAvailable) as caught:
@@ -71,7 +71,7 @@ def test_lock_timeout_says_how_long_and_behind_whom(table: str) -> None:
         holder.rollback()
 
 
-def test_set_local_holds_for_the_block(table: str) -> None:
+def test_set_local_lock_timeout_lasts_until_the_transaction_ends(table: str) -> None:
     with _holder(table) as holder, psycopg.connect(table) as waiter:
         waiter.execute("SET LOCAL lock_timeout = '30ms'")
         waiter.execute("SAVEPOINT s")
@@ -87,8 +87,8 @@ def test_set_local_holds_for_the_block(table: str) -> None:
         assert after.execute("SELECT v FROM waits ORDER BY k").fetchall() == [(11,), (22,)]
 
 
-def test_a_wait_that_was_given_up_leaves_the_queue(table: str) -> None:
-    """Who came later is not kept waiting by one that is gone, and its lock is not taken in its absence."""
+def test_timed_out_waiter_is_removed_from_the_lock_queue(table: str) -> None:
+    """A waiter that timed out must not be granted the lock later, which would block the next transaction."""
     with _holder(table) as holder, psycopg.connect(table) as gone, psycopg.connect(table) as after:
         gone.execute("SET LOCAL lock_timeout = '30ms'")
         gone.execute("SAVEPOINT s")
@@ -99,7 +99,7 @@ def test_a_wait_that_was_given_up_leaves_the_queue(table: str) -> None:
         after.commit()
 
 
-def test_statement_timeout_ends_a_lock_wait_with_57014(table: str) -> None:
+def test_statement_timeout_cancels_a_lock_wait(table: str) -> None:
     with _holder(table) as holder, psycopg.connect(table) as waiter:
         waiter.execute("SET LOCAL statement_timeout = '0.05 s'")
         assert _sqlstate(waiter, "UPDATE waits SET v = 0 WHERE k = 1") == "57014"
@@ -107,7 +107,7 @@ def test_statement_timeout_ends_a_lock_wait_with_57014(table: str) -> None:
         holder.commit()
 
 
-def test_statement_timeout_ends_a_commit_that_waits_for_older_users_of_the_catalog(table: str) -> None:
+def test_statement_timeout_cancels_ddl_that_waits_for_an_older_transaction(table: str) -> None:
     with psycopg.connect(table) as older, psycopg.connect(table, autocommit=True) as ddl:
         older.execute("SELECT v FROM waits WHERE k = 1 FOR UPDATE")
         ddl.execute("SET statement_timeout = '100ms'")
@@ -121,20 +121,20 @@ def test_statement_timeout_ends_a_commit_that_waits_for_older_users_of_the_catal
         assert ddl.execute("SELECT v, w FROM waits WHERE k = 1").fetchone() == (12, None)
 
 
-def test_statement_timeout_ends_copy_from_a_silent_client(table: str) -> None:
+def test_statement_timeout_cancels_copy_when_the_client_stops_sending(table: str) -> None:
     with psycopg.connect(table, autocommit=True) as connection:
         connection.execute("SET statement_timeout = '200ms'")
         copying = connection.cursor().copy("COPY waits FROM STDIN")
         with pytest.raises(psycopg.errors.QueryCanceled), copying as copy:
             copy.write(b"3\t30\n")
             connection.pgconn.flush()
-            assert _readable(connection), "the server did not wait for the client"
+            assert _readable(connection), "the server must send the error without waiting for more data"
         connection.execute("SET statement_timeout = 0")
         assert connection.execute("SELECT count(*) FROM waits").fetchone() == (2,)
 
 
 def _readable(connection: psycopg.Connection) -> bool:
-    return bool(select.select([connection.fileno()], [], [], BOUND_S)[0])
+    return bool(select.select([connection.fileno()], [], [], TIMEOUT_S)[0])
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_idle_timeouts_end_the_session_and_free_its_locks(
         assert other.execute("SELECT v FROM waits WHERE k = 1").fetchone() == (11,)
 
 
-def test_idle_in_transaction_does_not_end_a_session_outside_one(table: str) -> None:
+def test_idle_in_transaction_timeout_does_not_apply_outside_a_transaction(table: str) -> None:
     with psycopg.connect(table, autocommit=True) as connection:
         connection.execute("SET idle_in_transaction_session_timeout = '20ms'")
         connection.execute("SET idle_session_timeout = '200ms'")
@@ -171,7 +171,7 @@ def test_idle_in_transaction_does_not_end_a_session_outside_one(table: str) -> N
         assert _sqlstate(connection, "SELECT 1") == "57P05"
 
 
-def test_transaction_timeout_ends_a_statement_under_way(table: str) -> None:
+def test_transaction_timeout_closes_the_session_during_a_statement(table: str) -> None:
     with _holder(table) as holder, psycopg.connect(table) as waiter:
         waiter.execute("SET LOCAL transaction_timeout = '100ms'")
         assert _sqlstate(waiter, "UPDATE waits SET v = 0 WHERE k = 1") == "25P04"
@@ -193,7 +193,7 @@ def test_transaction_timeout_ends_a_statement_under_way(table: str) -> None:
         ("DEFAULT", "0"),
     ],
 )
-def test_show_prints_the_largest_whole_unit(node_url: str, value: str, shown: str) -> None:
+def test_show_prints_a_timeout_in_the_largest_whole_unit(node_url: str, value: str, shown: str) -> None:
     with psycopg.connect(node_url, autocommit=True) as connection:
         for name in (
             "lock_timeout",
@@ -206,7 +206,7 @@ def test_show_prints_the_largest_whole_unit(node_url: str, value: str, shown: st
             assert connection.execute(f"SHOW {name}").fetchone() == (shown,)
 
 
-def test_an_embedded_node_keeps_the_same_bounds() -> None:
+def test_embedded_node_enforces_lock_timeout() -> None:
     with txndb.connect() as holder:
         holder.execute("CREATE TABLE waits (k INT PRIMARY KEY, v INT)")
         holder.execute("INSERT INTO waits VALUES (1, 10)")
@@ -222,10 +222,10 @@ def test_an_embedded_node_keeps_the_same_bounds() -> None:
         holder.commit()
 
 
-def test_an_embedded_node_ends_idle_sessions() -> None:
+def test_embedded_node_enforces_idle_session_timeout() -> None:
     body = b"user\0root\0database\0defaultdb\0options\0-c idle_session_timeout=50ms\0\0"
     with open_embedded(None) as embedded, embedded.connect() as sock:
-        sock.settimeout(BOUND_S)
+        sock.settimeout(TIMEOUT_S)
         sock.sendall(struct.pack("!ii", 8 + len(body), 196608) + body)
         received = b"".join(iter(lambda: sock.recv(4096), b""))
         assert b"SFATAL\0" in received and b"C57P05\0" in received

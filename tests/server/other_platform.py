@@ -1,4 +1,4 @@
-"""Runs the command line, or a program, with the calls that macOS or Windows lacks taken away.
+"""Runs txndb's CLI or a Python program as if on macOS or Windows, by removing the system calls that they lack.
 
     python tests/server/other_platform.py darwin|win32 txndb ARGUMENT...
     python tests/server/other_platform.py darwin|win32 python PROGRAM
@@ -32,7 +32,7 @@ POSIX_ONLY = {
 F_FULLFSYNC = 51
 
 
-def take_away(names_by_module):
+def remove_attributes(names_by_module):
     for module, names in names_by_module.items():
         for name in names.split():
             vars(module).pop(name, None)
@@ -52,10 +52,10 @@ def fcntl_of_macos(descriptor, command, *arguments, real=fcntl.fcntl):
 
 
 def main(name, kind, *arguments):
-    take_away(LINUX_ONLY)
+    remove_attributes(LINUX_ONLY)
     builtins.open = io.open = open_without_proc
     if name == "win32":
-        take_away(POSIX_ONLY)
+        remove_attributes(POSIX_ONLY)
         sys.stdout.reconfigure(encoding="cp1252")
         sys.modules.update(fcntl=None, resource=None, uvloop=None)
     else:

@@ -1,4 +1,4 @@
-"""The benchmark: its arithmetic and replays without a server, its workloads and the demo against real nodes."""
+"""Tests of `txndb bench`: percentiles and retries without a server, and the workloads and the demo on real nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.tools.localcluster import LocalCluster
 
 
 class FakeClient:
-    """Counts; its transaction fails as told."""
+    """A benchmark client whose transaction fails with each of the given SQLSTATEs, and then succeeds."""
 
     def __init__(self, failures: Sequence[bytes]) -> None:
         self.failures = list(failures)
@@ -26,7 +26,7 @@ class FakeClient:
 
     def once(self) -> None:
         if self.failures:
-            raise StatementError(self.failures.pop(0), "told to")
+            raise StatementError(self.failures.pop(0), "injected failure")
 
     def reset(self) -> None:
         self.gave_up += 1
@@ -41,7 +41,7 @@ class FakeClient:
         ([b""], False, 0, 1),
     ],
 )
-def test_a_lost_transaction_is_replayed_and_others_are_counted(
+def test_serialization_failure_is_retried_and_other_errors_are_counted(
     failures: list[bytes], happened: bool, retries: int, errors: int
 ) -> None:
     client = FakeClient(failures)
@@ -50,19 +50,19 @@ def test_a_lost_transaction_is_replayed_and_others_are_counted(
     assert bool(client.first_error) is bool(errors)
 
 
-def test_replays_end_with_the_time() -> None:
+def test_retries_stop_at_the_deadline() -> None:
     client = FakeClient([b"40001"] * 10)
     assert not _one(cast(Client, client), client.once, 0.0)
     assert client.retries == 1
 
 
-def test_percentiles_are_nearest_rank() -> None:
+def test_percentile_uses_the_nearest_rank_method() -> None:
     values = [float(i) for i in range(100)]
     assert [percentile(values, share) for share in (0.0, 0.5, 0.99, 1.0)] == [0.0, 50.0, 99.0, 99.0]
     assert percentile([], 0.5) == 0.0
 
 
-def test_an_unreachable_server_is_one_error() -> None:
+def test_unreachable_server_raises_a_connection_failure() -> None:
     with pytest.raises(SqlError, match="cannot prepare the benchmark") as error:
         run_bench("insert", ["postgresql://root@127.0.0.1:1/x"], 1, 0.1, 10)
     assert error.value.code == "08006"
@@ -70,7 +70,7 @@ def test_an_unreachable_server_is_one_error() -> None:
 
 @pytest.fixture(scope="module")
 def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """The gateways of a cluster that all workloads share."""
+    """Yield the node URLs of a cluster that all workloads share."""
     with LocalCluster(tmp_path_factory.mktemp("bench"), 2) as cluster:
         yield [node.url for node in cluster.nodes]
 
@@ -85,7 +85,7 @@ def test_each_workload_runs_without_an_error(workload: str, urls: list[str]) -> 
 
 
 @pytest.mark.process
-def test_the_demo_survives_its_kill(tmp_path: Path) -> None:
+def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "txndb.server", "demo", "--json", "--seconds", "4"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,6 +1,6 @@
-"""Work on many rows while the nodes get less time than they need: no lease is lost, everything ends, others are served.
+"""Bulk work on CPU-starved nodes finishes, causes no elections, and does not block other clients.
 
-`make busy ROWS=100000` runs these tests with as many rows as users have.
+`make busy ROWS=100000` runs these tests with a realistic number of rows.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ pytestmark = pytest.mark.process
 ROWS = int(os.environ.get("TXNDB_BUSY_ROWS", "10000"))
 RUNS_S, STOPS_S = 0.02, 0.06
 LOADS = 7
-PIECE = 1000
-"""Rows that a client sends at once."""
+CHUNK_ROWS = 1000
+"""The number of rows that a client sends at once."""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path_factory.mktemp("busy"), 3) as made:
-        wait_replicated(made.nodes)
-        yield made
+    with LocalCluster(tmp_path_factory.mktemp("busy"), 3) as running:
+        wait_replicated(running.nodes)
+        yield running
 
 
 def waited_s(pids: list[int]) -> float:
-    """How long the one that waited longest was ready to run and got no processor; 0 where the system does not say."""
+    """Return the longest time that any of the processes has spent waiting for a CPU, or 0 if that is unknown."""
     try:
         return max(int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) for pid in pids) / 1e9
     except OSError:
@@ -47,19 +47,21 @@ def waited_s(pids: list[int]) -> float:
 
 
 @contextmanager
-def held_back(pids: list[int]) -> Iterator[None]:
-    """The processes run for a quarter of the time, all at once, in slices. What else runs on the machine takes nothing
-    of that: a slice is longer by what they waited for it."""
-    over = threading.Event()
+def throttled(pids: list[int]) -> Iterator[None]:
+    """Stop and resume the processes together, so that they run for a quarter of the time.
+
+    Each time slice is extended by the time spent waiting for a CPU, so that other load does not reduce that share.
+    """
+    stop = threading.Event()
 
     def slices() -> None:
-        while not over.is_set():
+        while not stop.is_set():
             before_s = waited_s(pids)
-            over.wait(RUNS_S)
-            over.wait(min(waited_s(pids) - before_s, STOPS_S))
+            stop.wait(RUNS_S)
+            stop.wait(min(waited_s(pids) - before_s, STOPS_S))
             for pid in pids:
                 os.kill(pid, signal.SIGSTOP)
-            over.wait(STOPS_S)
+            stop.wait(STOPS_S)
             for pid in pids:
                 os.kill(pid, signal.SIGCONT)
 
@@ -68,64 +70,64 @@ def held_back(pids: list[int]) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        stop.set()
         thread.join()
 
 
 def terms(cluster: LocalCluster) -> dict[int, int]:
-    """Of each range: one more after each election."""
-    found: dict[int, int] = {}
+    """Return the Raft term of each range. Every election increases it."""
+    highest: dict[int, int] = {}
     for node in cluster.nodes:
-        for one in node.status()["ranges"]:
-            found[one["range"]] = max(found.get(one["range"], 0), one["term"])
-    return found
+        for replica in node.status()["ranges"]:
+            highest[replica["range"]] = max(highest.get(replica["range"], 0), replica["term"])
+    return highest
 
 
 def load(connection: psycopg.Connection, table: str, rows: int) -> None:
-    """COPY rows of an id, a number and a note."""
+    """Load (id, number, note) rows with COPY."""
     with connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as copy:
-        for first in range(0, rows, PIECE):
-            numbers = range(first, min(first + PIECE, rows))
+        for first in range(0, rows, CHUNK_ROWS):
+            numbers = range(first, min(first + CHUNK_ROWS, rows))
             copy.write("".join(f"{n}\t{n * 7919 % rows}\tnote {n}\n" for n in numbers))
 
 
-def test_leases_do_not_depend_on_load(cluster: LocalCluster) -> None:
+def test_bulk_statements_on_throttled_nodes_cause_no_elections(cluster: LocalCluster) -> None:
     urls = [node.url for node in cluster.nodes]
-    asked: list[int] = []
-    over = threading.Event()
+    inserted: list[int] = []
+    stop = threading.Event()
 
-    def ask() -> None:
+    def insert_repeatedly() -> None:
         with psycopg.connect(urls[1], autocommit=True) as other:
-            while not over.wait(0.05):
+            while not stop.wait(0.05):
                 other.execute("INSERT INTO beside DEFAULT VALUES")
-                asked.append(1)
+                inserted.append(1)
 
     with psycopg.connect(urls[0], autocommit=True) as connection:
         connection.execute("CREATE TABLE beside (id bigserial PRIMARY KEY)")
         connection.execute("CREATE TABLE t (id int PRIMARY KEY, k int NOT NULL, note text)")
         before = terms(cluster)
-        beside = threading.Thread(target=ask)
-        with held_back([node.info.pid for node in cluster.nodes]):
-            beside.start()
+        inserter = threading.Thread(target=insert_repeatedly)
+        with throttled([node.info.pid for node in cluster.nodes]):
+            inserter.start()
             load(connection, "t", ROWS)
             connection.execute("CREATE INDEX t_k ON t (k)")
             connection.execute("UPDATE t SET k = k + 1")
             nothing = connection.execute("SELECT id FROM t WHERE note LIKE '%zzz%'").fetchall()
             ordered = connection.execute("SELECT id FROM t ORDER BY note DESC, id").fetchall()
-            over.set()
-            beside.join()
+            stop.set()
+            inserter.join()
         assert (nothing, len(ordered)) == ([], ROWS)
         assert connection.execute("SELECT min(k), max(k), count(*) FROM t").fetchone() == (1, ROWS, ROWS)
-        assert connection.execute("SELECT count(*) FROM beside").fetchone() == (len(asked),)
+        assert connection.execute("SELECT count(*) FROM beside").fetchone() == (len(inserted),)
     assert {number: terms(cluster)[number] for number in before} == before
 
 
-def test_what_pgbench_does_to_begin_with(cluster: LocalCluster) -> None:
-    """`pgbench -i` empties a table, fills it in the same transaction and gives it its key afterwards."""
+def test_pgbench_initialization_on_throttled_nodes_causes_no_elections(cluster: LocalCluster) -> None:
+    """Like `pgbench -i`, truncate and fill a table in one transaction, and then add its primary key."""
     with psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection:
         connection.execute("CREATE TABLE accounts (aid int NOT NULL, bid int, filler char(84))")
         before = terms(cluster)
-        with held_back([node.info.pid for node in cluster.nodes]):
+        with throttled([node.info.pid for node in cluster.nodes]):
             with connection.transaction():
                 connection.execute("TRUNCATE accounts")
                 load(connection, "accounts", ROWS)
@@ -137,7 +139,7 @@ def test_what_pgbench_does_to_begin_with(cluster: LocalCluster) -> None:
 
 @contextmanager
 def busy_loops(count: int) -> Iterator[None]:
-    """Programs that take all the time that they get."""
+    """Run `count` CPU-bound processes in the background."""
     loops = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(count)]
     try:
         yield
@@ -147,7 +149,7 @@ def busy_loops(count: int) -> Iterator[None]:
             loop.wait()
 
 
-def test_seven_loads_beside_two_busy_loops(cluster: LocalCluster) -> None:
+def test_concurrent_bulk_loads_on_a_busy_machine_cause_no_elections(cluster: LocalCluster) -> None:
     def run(number: int) -> int:
         with psycopg.connect(cluster.nodes[number % 3].url, autocommit=True) as connection:
             connection.execute(f"CREATE TABLE load{number} (id int PRIMARY KEY, k int, note text)".encode())
@@ -160,8 +162,8 @@ def test_seven_loads_beside_two_busy_loops(cluster: LocalCluster) -> None:
     assert {number: terms(cluster)[number] for number in before} == before
 
 
-def test_a_timeout_ends_what_compares_all_with_all(cluster: LocalCluster) -> None:
-    """And others are answered until then."""
+def test_statement_timeout_cancels_a_quadratic_query(cluster: LocalCluster) -> None:
+    """The node must keep answering other sessions while the query runs."""
     url = cluster.nodes[0].url
     with psycopg.connect(url, autocommit=True) as long, psycopg.connect(url, autocommit=True) as other:
         long.execute("SET statement_timeout = '500ms'")
@@ -181,20 +183,20 @@ def test_a_timeout_ends_what_compares_all_with_all(cluster: LocalCluster) -> Non
         assert time.monotonic() - began_s < 5 and answered > 10
 
 
-def test_a_long_answer_is_not_gathered_in_memory(cluster: LocalCluster) -> None:
+def test_large_result_is_streamed_instead_of_buffered(cluster: LocalCluster) -> None:
     node = cluster.nodes[0]
     width, count = 1000, 100_000
     with psycopg.connect(node.url) as connection, connection.cursor() as cursor:
         before = highest = resident_bytes_of(node.info.pid)
         sql = f"SELECT repeat(chr(65 + g % 26), {width}) FROM generate_series(1, {count}) g"
         for number, _ in enumerate(cursor.stream(sql.encode())):
-            if number % (10 * PIECE) == 0:
+            if number % (10 * CHUNK_ROWS) == 0:
                 highest = max(highest, resident_bytes_of(node.info.pid))
     assert highest - before < width * count // 2
 
 
-def test_a_node_that_stands_still_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
-    """Nobody is elected in its place, and a dead one is replaced as soon as ever."""
+def test_node_paused_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
+    """A short pause causes no election, but a killed leader is still replaced promptly."""
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
         leader = next(

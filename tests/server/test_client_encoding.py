@@ -1,4 +1,4 @@
-"""Clients that speak another encoding than UTF-8: what they send and what they are told, in each protocol."""
+"""Tests of client encodings other than UTF-8."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("encoding", "codec", "word"), [("LATIN1", "latin-1", "é"), ("KOI8R", "koi8-r", "д")]
 )
-def test_a_client_in_its_encoding(url: str, encoding: str, codec: str, word: str) -> None:
+def test_client_encoding_applies_to_queries_parameters_results_errors_and_copy(
+    url: str, encoding: str, codec: str, word: str
+) -> None:
     with psycopg.connect(url, client_encoding=encoding, autocommit=True) as client:
         assert client.execute("SHOW client_encoding").fetchone() == (encoding,)
         cursor = client.execute(f"SELECT '{word}' AS \"{word}x\", length('{word}')")

@@ -1,4 +1,4 @@
-"""A real node ends a long columnar query on demand, answers other statements meanwhile, and leaves no files."""
+"""A real node can interrupt a long columnar query, serves other statements meanwhile, and cleans up its files."""
 
 import threading
 import time
@@ -12,7 +12,7 @@ from txndb.tools.localcluster import LocalCluster
 pytestmark = pytest.mark.process
 ENDLESS = "SELECT sum((a.k * b.k + c.k) % 7) FROM t a, t b, t c"
 SOON_S = 5.0
-"""The query would run for hours. `bench/analytics.py` measures how soon it ends."""
+"""How long to wait for a cancel to stop the query. `bench/analytics.py` measures the actual delay."""
 
 
 def start_endless(node, errors):
@@ -37,7 +37,7 @@ def start_endless(node, errors):
     return connection, thread
 
 
-def test_cancel_timeout_and_stop_end_a_query(tmp_path):
+def test_cancel_timeout_and_shutdown_each_interrupt_a_columnar_query(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         node, errors = cluster.nodes[0], []
         with psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on") as connection:
@@ -59,7 +59,7 @@ def test_cancel_timeout_and_stop_end_a_query(tmp_path):
         assert not directory.exists()
 
 
-def test_copies_are_built_again_after_a_kill(tmp_path):
+def test_columnar_copies_are_rebuilt_after_a_crash(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
         with psycopg.connect(node.url, autocommit=True) as connection:

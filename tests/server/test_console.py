@@ -1,4 +1,4 @@
-"""The console of a real cluster and the timeline of a simulated run, in Chromium."""
+"""Browser tests of a real cluster's web console and of the simulator's timeline page, using Chromium."""
 
 import json
 import re
@@ -21,7 +21,7 @@ from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 pytestmark = pytest.mark.process
 POINTED_TIME = "return document.querySelector('.chart time').innerText"
-HOSTILE = "<img src=x onerror=alert(1)>"
+HTML_INJECTION = "<img src=x onerror=alert(1)>"
 FILES = Path(__file__).parents[2] / "cluster"
 
 
@@ -37,8 +37,8 @@ def browser():
         yield driver
 
 
-def shows(browser, *texts):
-    """Without a reload: the page keeps itself fresh."""
+def wait_for_text(browser, *texts):
+    """Wait until the page shows all `texts` without being reloaded, and check that no HTML was injected."""
     text = "return document.body?.innerText ?? ''"
     WebDriverWait(browser, 60, 0.05).until(
         lambda _: all(one in browser.execute_script(text) for one in texts), texts
@@ -50,26 +50,26 @@ def press(browser, *keys):
     ActionChains(browser).send_keys(*keys).perform()
 
 
-def look_at_work(browser, cluster, home):
+def check_activity_pages(browser, cluster, home):
     with psycopg.connect(cluster.nodes[0].url, autocommit=True) as conn, ThreadPoolExecutor() as pool:
-        conn.execute(f'CREATE TABLE "{HOSTILE}" (k text PRIMARY KEY)')
-        conn.execute(f"ALTER TABLE \"{HOSTILE}\" SPLIT AT VALUES ('{HOSTILE}')")
-        conn.execute(f"EXPLAIN (ANALYZE, TRACE) INSERT INTO \"{HOSTILE}\" VALUES (''), ('z')")
+        conn.execute(f'CREATE TABLE "{HTML_INJECTION}" (k text PRIMARY KEY)')
+        conn.execute(f"ALTER TABLE \"{HTML_INJECTION}\" SPLIT AT VALUES ('{HTML_INJECTION}')")
+        conn.execute(f"EXPLAIN (ANALYZE, TRACE) INSERT INTO \"{HTML_INJECTION}\" VALUES (''), ('z')")
         press(browser, Keys.TAB, Keys.TAB, Keys.ENTER)
-        shows(browser, f"{HOSTILE}\tdefaultdb.public")
+        wait_for_text(browser, f"{HTML_INJECTION}\tdefaultdb.public")
         browser.execute_script("document.querySelector('td a').click()")
-        shows(browser, f"Ranges of {HOSTILE} (2)", f"_pkey/{HOSTILE}", "1, 2, 3")
-        with psycopg.connect(cluster.nodes[1].url, application_name=HOSTILE) as holder:
-            holder.execute(f'DELETE FROM "{HOSTILE}"')
-            pool.submit(conn.execute, f"DELETE FROM \"{HOSTILE}\" WHERE k = 'z'")
+        wait_for_text(browser, f"Ranges of {HTML_INJECTION} (2)", f"_pkey/{HTML_INJECTION}", "1, 2, 3")
+        with psycopg.connect(cluster.nodes[1].url, application_name=HTML_INJECTION) as holder:
+            holder.execute(f'DELETE FROM "{HTML_INJECTION}"')
+            pool.submit(conn.execute, f"DELETE FROM \"{HTML_INJECTION}\" WHERE k = 'z'")
             browser.get(home + "sessions")
-            shows(browser, f"{holder.info.backend_pid}\tidle in transaction", HOSTILE)
+            wait_for_text(browser, f"{holder.info.backend_pid}\tidle in transaction", HTML_INJECTION)
     browser.get(home + "statements")
     browser.execute_script(
         "[...document.querySelectorAll('summary')].find(one => one.innerText.startsWith('DELETE')).focus()"
     )
     press(browser, Keys.ENTER)
-    shows(browser, "Scan")
+    wait_for_text(browser, "Scan")
     browser.execute_script("return refresh()")
     assert browser.execute_script("return document.activeElement.parentElement.open")
     for page, text in (
@@ -79,19 +79,19 @@ def look_at_work(browser, cluster, home):
         ("copies", "No query has asked for one"),
     ):
         browser.get(home + page)
-        shows(browser, text)
+        wait_for_text(browser, text)
     with psycopg.connect(cluster.nodes[1].url, autocommit=True, options="-c txndb.columnar=on") as conn:
-        conn.execute(f'SELECT count(*) FROM "{HOSTILE}"')
-    shows(browser, f"{HOSTILE}\t{cluster.nodes[1].info.node}\tready", "100%")
+        conn.execute(f'SELECT count(*) FROM "{HTML_INJECTION}"')
+    wait_for_text(browser, f"{HTML_INJECTION}\t{cluster.nodes[1].info.node}\tready", "100%")
 
 
-def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
+def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_path):
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
         home = f"http://{cluster.nodes[0].info.http}/"
         browser.get(home)
         browser.find_element("id", "live").click()  # A refresh would replace the chart under the pointer.
-        shows(browser, "3 of 3", cluster.nodes[2].info.rpc)
+        wait_for_text(browser, "3 of 3", cluster.nodes[2].info.rpc)
         colours = set()
         for scheme in ("dark", "light"):
             browser.execute_cdp_cmd(
@@ -103,7 +103,7 @@ def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
         ActionChains(browser).move_to_element(browser.find_element("css selector", ".plot")).perform()
         assert re.fullmatch(r"\d\d:\d\d:\d\d", browser.execute_script(POINTED_TIME))
         browser.get(home)
-        look_at_work(browser, cluster, home)
+        check_activity_pages(browser, cluster, home)
         assert browser.get_log("browser") == []
         with pytest.raises(HTTPError, match="403") as refused:
             urlopen(Request(home, headers={"Host": "elsewhere.example"}))
@@ -111,14 +111,14 @@ def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
         browser.get(home + "ranges")
         for node in cluster.nodes[1:]:
             node.kill()
-        shows(browser, "not serving", "1, 2 (down), 3 (down)")
+        wait_for_text(browser, "not serving", "1, 2 (down), 3 (down)")
         with pytest.raises(HTTPError, match="503") as refused:
             urlopen(home + "healthz")
         refused.value.close()
 
 
-def test_a_simulated_run_is_drawn_and_stays_the_same_run(browser, tmp_path):
-    asked = [
+def test_simulator_timeline_renders_and_tracing_does_not_change_the_run(browser, tmp_path):
+    arguments = [
         "--seed",
         "3",
         "--seconds",
@@ -132,11 +132,11 @@ def test_a_simulated_run_is_drawn_and_stays_the_same_run(browser, tmp_path):
         "--json",
     ]
     runs = [
-        CliRunner().invoke(sim, [*asked, *more]) for more in ((), ("--trace", str(tmp_path / "run.html")))
+        CliRunner().invoke(sim, [*arguments, *more]) for more in ((), ("--trace", str(tmp_path / "run.html")))
     ]
     assert len({json.loads(run.output)["trace_hash"] for run in runs}) == 1
     browser.get((tmp_path / "run.html").as_uri())
-    shows(browser, "election", "Story")
+    wait_for_text(browser, "election", "Story")
     assert [one.text for one in browser.find_elements("css selector", "#lanes .name")] == [
         "run",
         "n1",
@@ -150,17 +150,19 @@ def test_a_simulated_run_is_drawn_and_stays_the_same_run(browser, tmp_path):
     )
     number = browser.execute_script(write)["number"]
     browser.find_element("css selector", f"#listed [data-number='{number}']").click()
-    shows(browser, "Sent to n", "Steps")
+    wait_for_text(browser, "Sent to n", "Steps")
     assert browser.find_elements("css selector", "#lanes .round")
     assert [line for line in browser.get_log("browser") if line["source"] == "javascript"] == []
 
 
-def test_alerts_and_dashboard_name_metrics_that_there_are(tmp_path):
+def test_alerts_and_dashboard_use_only_existing_metrics(tmp_path):
     (group,) = yaml.safe_load((FILES / "monitoring/alerts.yaml").read_text())["groups"]
     panels = json.loads((FILES / "monitoring/dashboard.json").read_text())["panels"]
-    asked = " ".join(one["expr"] for one in (*group["rules"], *(panel["targets"][0] for panel in panels)))
+    expressions = " ".join(
+        query["expr"] for query in (*group["rules"], *(panel["targets"][0] for panel in panels))
+    )
     with (
         LocalCluster(tmp_path, 1) as cluster,
         urlopen(f"http://{cluster.nodes[0].info.http}/metrics") as page,
     ):
-        assert set(re.findall(r"(?:txndb|process)_\w+", asked)) <= set(page.read().decode().split())
+        assert set(re.findall(r"(?:txndb|process)_\w+", expressions)) <= set(page.read().decode().split())

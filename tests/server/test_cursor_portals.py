@@ -1,4 +1,4 @@
-"""Cursors of SQL and portals of the protocol are read and closed by each other's means."""
+"""SQL cursors and protocol portals can both be read and closed with either SQL commands or protocol messages."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ from txndb.server.embedded import open_embedded
 NUMBERS = "SELECT generate_series(1, 5)"
 
 
-def test_either_is_the_other() -> None:
+def test_cursors_and_portals_are_interchangeable() -> None:
     with open_embedded(None) as node, closing((client := Raw(node)).sock):
 
         def ask(message: str | bytes) -> list[object]:
-            got = client.put(frontend.query(message) if isinstance(message, str) else message + frontend.SYNC)
-            errors = [m.fields["C"] for m in got if isinstance(m, ErrorResponse)]
-            return errors or [m.values[0] for m in got if isinstance(m, DataRow)]
+            replies = client.put(
+                frontend.query(message) if isinstance(message, str) else message + frontend.SYNC
+            )
+            errors = [m.fields["C"] for m in replies if isinstance(m, ErrorResponse)]
+            return errors or [m.values[0] for m in replies if isinstance(m, DataRow)]
 
         ask("BEGIN")
         ask(frontend.parse("", NUMBERS) + frontend.bind("p", "", []) + frontend.bind("q", "", []))

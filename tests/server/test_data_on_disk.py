@@ -1,4 +1,4 @@
-"""A node's files are private, its engine keeps its options, and the shipped topologies found one cluster."""
+"""Tests of file permissions, RocksDB options, and how the shipped deployment files initialize a cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def open_to_others(data: Path) -> list[str]:
 
 
 @pytest.mark.process
-def test_all_files_are_private_also_those_of_an_earlier_release(tmp_path) -> None:
+def test_data_files_are_owner_only_and_looser_permissions_are_fixed_at_start(tmp_path) -> None:
     data = tmp_path / "data"
     with txndb.connect(str(data), autocommit=True) as conn:
         conn.execute("CREATE TABLE t AS SELECT 'secret' AS v")
@@ -45,14 +45,14 @@ def test_all_files_are_private_also_those_of_an_earlier_release(tmp_path) -> Non
     assert "StateDirectoryMode=0700" in unit and "UMask=0077" in unit
 
 
-def test_the_engine_has_its_filter_and_cache_after_a_restart(tmp_path) -> None:
+def test_engine_keeps_its_bloom_filter_and_cache_size_after_a_restart(tmp_path) -> None:
     for _ in range(2):
         with closing(rocks.RocksEngine(str(tmp_path), cache_bytes=48 << 20)) as engine:
             assert engine._db.property_int_value("rocksdb.block-cache-capacity") == 48 << 20
             assert "filter_policy=bloomfilter" in max(tmp_path.glob("OPTIONS-*")).read_text()
 
 
-def test_the_engine_says_when_it_is_behind_and_takes_writes_all_the_same(tmp_path) -> None:
+def test_engine_reports_a_compaction_backlog_without_stalling_writes(tmp_path) -> None:
     with closing(rocks.RocksEngine(str(tmp_path))) as engine:
         engine._db.set_options({"disable_auto_compactions": "true"})
         assert not engine.is_behind()
@@ -71,7 +71,7 @@ def test_the_engine_says_when_it_is_behind_and_takes_writes_all_the_same(tmp_pat
         assert not engine.is_behind()
 
 
-def test_a_bulk_load_puts_compactions_off_until_it_has_ended(tmp_path) -> None:
+def test_compactions_are_deferred_during_a_bulk_load(tmp_path) -> None:
     def compacts_at() -> int:
         newest = max(tmp_path.glob("OPTIONS-*")).read_text()
         return int(re.findall(r"level0_file_num_compaction_trigger=(\d+)", newest)[0])
@@ -86,7 +86,7 @@ def test_a_bulk_load_puts_compactions_off_until_it_has_ended(tmp_path) -> None:
         assert not engine.is_behind() and compacts_at() == 4
 
 
-def test_the_cache_fits_a_container(tmp_path, monkeypatch) -> None:
+def test_cache_size_defaults_from_the_cgroup_limit_and_parses_units(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")
     assert resources.default_cache_bytes() == 32 << 20
@@ -97,7 +97,7 @@ def test_the_cache_fits_a_container(tmp_path, monkeypatch) -> None:
 
 
 @pytest.mark.parametrize("file", ["systemd/node.env", "compose/compose.yaml", "kubernetes/txndb.yaml"])
-def test_every_shipped_node_names_all_three_and_one_may_found(file) -> None:
+def test_deployment_file_joins_three_nodes_and_has_exactly_one_init(file) -> None:
     lines = [line for line in (CLUSTER / file).read_text().splitlines() if not line.startswith("#")]
     joins = re.findall(r"--join (\S+)", "\n".join(lines))
     assert joins and all(join.count(",") == 2 for join in joins)
@@ -106,7 +106,7 @@ def test_every_shipped_node_names_all_three_and_one_may_found(file) -> None:
 
 
 @pytest.mark.process
-def test_the_first_node_joins_again_after_it_has_lost_its_disk(tmp_path) -> None:
+def test_init_node_rejoins_the_existing_cluster_after_losing_its_disk(tmp_path) -> None:
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     nodes = [
         LocalNode(n, tmp_path / str(n), ["--init"] * (n == 1), rpc=rpc) for n, rpc in enumerate(addresses, 1)

@@ -1,4 +1,4 @@
-"""`txndb demo --analytics`."""
+"""Tests of `txndb demo --analytics`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from txndb.tools.cli import demo
 
 
 @pytest.mark.process
-def test_the_report_is_exact_under_transfers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_is_consistent_during_concurrent_transfers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(analytics, "HISTORY", 2000)
     done = CliRunner().invoke(demo, ["--analytics", "--json", "--nodes=1", "--seconds=1"])
     assert done.exit_code == 0, done.output
@@ -25,14 +25,14 @@ def test_the_report_is_exact_under_transfers(monkeypatch: pytest.MonkeyPatch) ->
     assert report["wrong"] == 0 and report["columns_ms"] > 0 and report["rows_ms"] > 0
 
 
-def test_a_part_of_a_transfer_is_noticed() -> None:
+def test_report_check_detects_a_partially_applied_transfer() -> None:
     others = [Branch(number, 0, 0, 0, 0, 20_000) for number in (2, 3, 4)]
     assert is_exact([Branch(0, 1, 0, 7, 0, 19_993), Branch(1, 0, 0, 0, 7, 20_007), *others])
     assert not is_exact([Branch(0, 1, 0, 7, 0, 19_993), Branch(1, 0, 0, 0, 0, 20_000), *others])
     assert not is_exact([Branch(0, 1, 0, 7, 0, 20_000), Branch(1, 0, 0, 0, 7, 20_000), *others])
 
 
-def test_without_the_extra_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demo_without_the_columns_extra_prints_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatch, "is_installed", lambda: False)
     done = CliRunner().invoke(demo, ["--analytics"])
     assert done.exit_code == 1 and "pip install 'txndb[columns]'" in done.output

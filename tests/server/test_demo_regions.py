@@ -1,4 +1,4 @@
-"""`txndb demo --regions`."""
+"""Tests of `txndb demo --regions`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from txndb.tools.cli import demo
 
 
 @pytest.mark.process
-def test_no_commit_is_quicker_than_a_round_trip_and_follower_reads_are() -> None:
-    """A busy machine adds to all times, so `tests/cluster/test_regions.py` has the exact ones."""
+def test_commits_take_at_least_a_round_trip_and_follower_reads_are_faster() -> None:
+    """A busy machine inflates all latencies, so the exact values are checked in `tests/cluster/test_regions.py`."""
     done = CliRunner().invoke(demo, ["--regions", "--json", "--seconds=1"])
     assert done.exit_code == 0, done.output
     result = json.loads(done.stdout)
@@ -23,6 +23,6 @@ def test_no_commit_is_quicker_than_a_round_trip_and_follower_reads_are() -> None
 
 
 @pytest.mark.parametrize("other", ["--grow", "--analytics", "--nodes=5", "--no-kill"])
-def test_options_that_do_not_fit_are_refused(other: str) -> None:
+def test_options_incompatible_with_regions_are_rejected(other: str) -> None:
     done = CliRunner().invoke(demo, ["--regions", other])
     assert done.exit_code == 2 and "--regions" in done.output

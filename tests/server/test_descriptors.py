@@ -1,4 +1,4 @@
-"""A node has a limit of open files: what clients keep open leaves it enough for its log and engine."""
+"""Client connections cannot use up the file descriptors that a node needs for its log and storage engine."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ pytestmark = pytest.mark.process
 CONNECTIONS = 10
 FILES = descriptors.RESERVED + CANCELS_MAX + 2 * CONNECTIONS
 HTTP2_OPENING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes(3) + b"\x04" + bytes(5)
-"""Preface and empty settings (RFC 9113, §3.4)."""
+"""The HTTP/2 preface and an empty SETTINGS frame (RFC 9113, §3.4)."""
 
 
 @contextlib.contextmanager
 def _node(directory: Path, ulimit: str) -> Iterator[LocalNode]:
-    """A node whose process has this limit of open files."""
+    """Run a node with the given `ulimit` options."""
     node = LocalNode(1, directory, [], prefix=["sh", "-c", f'ulimit {ulimit}; exec "$@"', "sh"])
     try:
         node.spawn()
@@ -38,7 +38,9 @@ def _node(directory: Path, ulimit: str) -> Iterator[LocalNode]:
         node.stop()
 
 
-def _idle(stack: contextlib.ExitStack, address: str, count: int, opening: bytes = b"") -> list[socket.socket]:
+def _open_idle_connections(
+    stack: contextlib.ExitStack, address: str, count: int, opening: bytes = b""
+) -> list[socket.socket]:
     host, port = address.split(":")
     sockets = [
         stack.enter_context(socket.create_connection((host, int(port)), timeout=30)) for _ in range(count)
@@ -48,18 +50,18 @@ def _idle(stack: contextlib.ExitStack, address: str, count: int, opening: bytes 
     return sockets
 
 
-def _occupy(stack: contextlib.ExitStack, info: ReadyInfo) -> None:
-    """Idle connections of every kind, each far more than the node keeps; it has seen all of them."""
-    for caller in _idle(stack, info.rpc, 150, HTTP2_OPENING):
+def _fill_all_listeners(stack: contextlib.ExitStack, info: ReadyInfo) -> None:
+    """Open far more idle connections of each kind than the node allows, and wait until it has handled them."""
+    for caller in _open_idle_connections(stack, info.rpc, 150, HTTP2_OPENING):
         with contextlib.suppress(ConnectionResetError):
             caller.recv(1)
-    _idle(stack, info.rpc, 150, MAGIC)
-    _idle(stack, info.rpc, 150)
-    _idle(stack, info.http, 150)
-    assert b"53300" in _idle(stack, info.sql, 150)[-1].recv(1000)
+    _open_idle_connections(stack, info.rpc, 150, MAGIC)
+    _open_idle_connections(stack, info.rpc, 150)
+    _open_idle_connections(stack, info.http, 150)
+    assert b"53300" in _open_idle_connections(stack, info.sql, 150)[-1].recv(1000)
 
 
-def test_idle_connections_leave_a_node_its_files(tmp_path: Path) -> None:
+def test_idle_connections_do_not_exhaust_file_descriptors(tmp_path: Path) -> None:
     with _node(tmp_path, f"-n {FILES}") as node, contextlib.ExitStack() as stack:
         assert f"room for {CONNECTIONS} SQL connections" in node.log_path.read_text()
         clients = [
@@ -67,15 +69,15 @@ def test_idle_connections_leave_a_node_its_files(tmp_path: Path) -> None:
         ]
         with pytest.raises(psycopg.OperationalError, match="sorry, too many clients already"):
             psycopg.connect(node.url)
-        _occupy(stack, node.info)
+        _fill_all_listeners(stack, node.info)
         clients[0].execute("CREATE TABLE t (k INT PRIMARY KEY, v TEXT)")
-        for k in range(20):  # more than a segment of the log
+        for k in range(20):  # write more than one log segment
             clients[k % CONNECTIONS].execute("INSERT INTO t VALUES (%s, repeat('x', 1000000))", [k])
         assert clients[0].execute("SELECT count(*) FROM t").fetchone() == (20,)
         assert node.status()["node"] == 1
 
 
-def test_the_soft_limit_is_raised_as_far_as_is_needed(tmp_path: Path) -> None:
+def test_node_raises_its_soft_limit_on_open_files_as_needed(tmp_path: Path) -> None:
     with _node(tmp_path, "-Sn 256") as node:
         limits = Path(f"/proc/{node.info.pid}/limits").read_text().splitlines()
         (files,) = [line.split()[3] for line in limits if line.startswith("Max open files")]
@@ -86,7 +88,7 @@ def test_the_soft_limit_is_raised_as_far_as_is_needed(tmp_path: Path) -> None:
         assert "room for" not in node.log_path.read_text()
 
 
-def test_too_few_files_are_one_clear_line(tmp_path: Path) -> None:
+def test_node_refuses_to_start_if_the_open_file_limit_is_too_low(tmp_path: Path) -> None:
     with (
         pytest.raises(StoreError, match="a node needs more than the 300 open files"),
         _node(tmp_path, "-n 300"),
@@ -94,9 +96,9 @@ def test_too_few_files_are_one_clear_line(tmp_path: Path) -> None:
         pass
 
 
-def test_the_oldest_idle_page_connection_gives_way(tmp_path: Path) -> None:
+def test_oldest_idle_http_connection_is_closed_at_the_limit(tmp_path: Path) -> None:
     with _node(tmp_path, "-Sn 1024") as node, contextlib.ExitStack() as stack:
-        first, *others = _idle(stack, node.info.http, HTTP_CONNECTIONS_MAX + 1)
+        first, *others = _open_idle_connections(stack, node.info.http, HTTP_CONNECTIONS_MAX + 1)
         with contextlib.suppress(ConnectionResetError):
             assert first.recv(1) == b""
         others[0].sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -1,4 +1,4 @@
-"""A node inside this process: made, used through its socket, closed; the same directory lock as a server's."""
+"""Tests of opening, connecting to and closing an embedded node, and of its data directory lock."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from txndb.server.embedded import Embedded, open_embedded
 
 
 def greet(embedded: Embedded, user: str = "root") -> bytes:
-    """Say hello as a PostgreSQL client; the type of the first answer."""
+    """Send a startup message, and return the type byte of the first reply."""
     sock = embedded.connect()
     sock.settimeout(10)
     body = f"user\0{user}\0database\0defaultdb\0\0".encode()
@@ -22,7 +22,7 @@ def greet(embedded: Embedded, user: str = "root") -> bytes:
         return sock.recv(1)
 
 
-def test_a_node_in_memory_answers_and_closes() -> None:
+def test_in_memory_node_accepts_logins_and_closes_without_leaking_threads() -> None:
     others = threading.enumerate()
     embedded = open_embedded(None)
     assert greet(embedded) == b"R"
@@ -34,7 +34,7 @@ def test_a_node_in_memory_answers_and_closes() -> None:
     assert [thread.name for thread in threading.enumerate() if thread not in others] == []
 
 
-def test_a_directory_is_locked_and_comes_back(tmp_path: Path) -> None:
+def test_data_directory_is_locked_while_open_and_can_be_reopened(tmp_path: Path) -> None:
     for _ in range(2):
         with open_embedded(str(tmp_path)) as embedded:
             assert greet(embedded) == b"R"
@@ -42,12 +42,12 @@ def test_a_directory_is_locked_and_comes_back(tmp_path: Path) -> None:
                 open_embedded(str(tmp_path))
 
 
-def test_several_in_one_process_are_apart() -> None:
+def test_two_embedded_nodes_can_run_in_one_process() -> None:
     with open_embedded(None) as first, open_embedded(None) as second:
         assert (greet(first), greet(second)) == (b"R", b"R")
 
 
-def test_what_keeps_it_from_starting_is_raised(tmp_path: Path) -> None:
+def test_open_embedded_raises_the_startup_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StoreError, match="cannot use the data directory"):
         open_embedded(str(tmp_path / "file"))

@@ -1,4 +1,4 @@
-"""Free memory goes back to the system."""
+"""Tests of returning free heap memory to the operating system."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from txndb.server import heap
 
 
-def test_a_process_that_grew_is_looked_through(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_heap_is_trimmed_only_after_growing_by_the_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     sizes = iter([100, 150, 100 + heap.GROWTH_BYTES, 120, 130, 99 + heap.GROWTH_BYTES])
     trimmed: list[int] = []
 
@@ -17,12 +17,12 @@ def test_a_process_that_grew_is_looked_through(monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.setattr(heap, "TRIM_INTERVAL_S", 0)
         monkeypatch.setattr(heap, "resident_bytes", lambda: next(sizes))
         monkeypatch.setattr(heap, "heap_trimmer", lambda: lambda: trimmed.append(0))
-        with pytest.raises(RuntimeError):  # the sizes are used up
+        with pytest.raises(RuntimeError):  # raised when `sizes` is exhausted
             await heap.trim_heap()
 
     asyncio.run(run())
     assert trimmed == [0]
 
 
-def test_the_system_says_how_large_the_process_is() -> None:
+def test_resident_bytes_reports_a_plausible_size() -> None:
     assert heap.resident_bytes() > 10_000_000

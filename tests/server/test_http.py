@@ -1,4 +1,4 @@
-"""A node's pages: health, metrics, status."""
+"""Tests of a node's HTTP endpoints for health, metrics and status."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ async def fetch(port: int, path: str) -> tuple[int, str]:
     return int(head.split()[1]), body
 
 
-def test_http_pages_follow_the_node() -> None:
-    async def story() -> None:
+def test_http_endpoints_report_the_current_node_state() -> None:
+    async def scenario() -> None:
         serving = [True]
         source = HttpSource(
             lambda: serving[0],
@@ -39,4 +39,4 @@ def test_http_pages_follow_the_node() -> None:
         assert (await fetch(port, "/nothing"))[0] == 404
         await server.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""Calls of the disk: their order, their errors, and the disk that is memory."""
+"""Tests of the I/O workers, the in-memory disk, and the event loop's exception handler."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from txndb.server.disk.memory import MemoryDisk
 from txndb.server.environment import exception_handler
 
 
-def test_the_io_worker_keeps_order_and_passes_errors_on() -> None:
-    async def story() -> None:
+def test_io_thread_runs_calls_in_order_and_propagates_errors() -> None:
+    async def scenario() -> None:
         io = ThreadIo("test-io")
         ran: list[int] = []
         completed: list[int] = []
@@ -42,11 +42,11 @@ def test_the_io_worker_keeps_order_and_passes_errors_on() -> None:
         with pytest.raises(RuntimeError):
             io.run(lambda: None)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_inline_io_completes_at_once() -> None:
-    async def story() -> None:
+def test_inline_io_completes_synchronously() -> None:
+    async def scenario() -> None:
         io, ran = InlineIo(), list[str]()
         first = io.run(lambda: ran.append("call"))
         assert ran == ["call"]
@@ -59,11 +59,11 @@ def test_inline_io_completes_at_once() -> None:
             await io.run(broken)
         await io.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_close_runs_what_was_accepted() -> None:
-    async def story() -> None:
+def test_close_waits_for_queued_calls() -> None:
+    async def scenario() -> None:
         io, ran = ThreadIo("test-io"), list[int]()
         release = threading.Event()
         first = io.run(release.wait)
@@ -74,10 +74,10 @@ def test_close_runs_what_was_accepted() -> None:
         assert first.done()
         assert ran == list(range(20))
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_the_memory_disk_behaves_as_files_do() -> None:
+def test_memory_disk_behaves_like_a_file_system() -> None:
     disk = MemoryDisk()
     file = disk.create("b")
     file.pwrite(b"xyz", 2)
@@ -95,8 +95,8 @@ def test_the_memory_disk_behaves_as_files_do() -> None:
         disk.create("c")
 
 
-def test_an_exception_in_a_callback_is_fatal_and_one_of_a_connection_is_not() -> None:
-    async def story() -> list[BaseException]:
+def test_callback_and_storage_errors_are_fatal_but_connection_errors_are_not() -> None:
+    async def scenario() -> list[BaseException]:
         loop = asyncio.get_running_loop()
         fatal: list[BaseException] = []
         loop.set_exception_handler(exception_handler(fatal.append))
@@ -113,4 +113,4 @@ def test_an_exception_in_a_callback_is_fatal_and_one_of_a_connection_is_not() ->
         call({"message": "m"})
         return fatal
 
-    assert [type(error) for error in asyncio.run(story())] == [KeyError, StoreError]
+    assert [type(error) for error in asyncio.run(scenario())] == [KeyError, StoreError]

@@ -1,4 +1,4 @@
-"""The bounds of a node: how they are given, and what each answers when it is exceeded (`docs/reference/limits.md`)."""
+"""Tests of parsing node limits, and of the error when each limit is exceeded (`docs/reference/limits.md`)."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from txndb.limits import CEILINGS, NodeLimits
 from txndb.server.config import ConfigError, parse_limits, parse_settings
 from txndb.tools.localcluster import LocalCluster
 
-BOUND_S = 30
-SMALL = {
+TIMEOUT_S = 30
+SMALL_LIMITS = {
     "connections": "4",
     "startup": "300ms",
     "unread": "300ms",
@@ -35,8 +35,8 @@ SMALL = {
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a node with small bounds, and a table."""
-    options = [f"--limit={name}={value}" for name, value in SMALL.items()]
+    """Yield the URL of a node that has low limits and a table of 450 rows."""
+    options = [f"--limit={name}={value}" for name, value in SMALL_LIMITS.items()]
     options.append("--set=idle_in_transaction_session_timeout=20s")
     with LocalCluster(tmp_path_factory.mktemp("limits"), 1, options) as cluster:
         with psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection:
@@ -55,21 +55,21 @@ def _refused(connection: psycopg.Connection, sql: str, sqlstate: str, parameters
     with pytest.raises(psycopg.Error) as caught:
         connection.execute(sql, parameters or None)
     assert caught.value.sqlstate == sqlstate
-    assert connection.execute("SELECT 1").fetchone() == (1,), "the connection goes on"
+    assert connection.execute("SELECT 1").fetchone() == (1,), "the connection must stay usable"
     return str(caught.value)
 
 
-def test_a_statement_that_is_too_long(client: psycopg.Connection) -> None:
+def test_oversized_statement_is_rejected(client: psycopg.Connection) -> None:
     text = "x" * 70_000
     assert "more than the 65536 allowed" in _refused(client, f"SELECT '{text}'", "54000", [])
     assert "more than the 65536 allowed" in _refused(client, f"SELECT '{text}', %s", "54000", [1])
 
 
-def test_a_message_that_is_too_long(client: psycopg.Connection) -> None:
+def test_oversized_message_is_rejected(client: psycopg.Connection) -> None:
     assert "more than the 262144 allowed" in _refused(client, "SELECT %s", "54000", ["x" * 300_000])
 
 
-def test_too_much_copy_data_in_one_message(client: psycopg.Connection) -> None:
+def test_oversized_copy_data_message_fails_the_copy(client: psycopg.Connection) -> None:
     with pytest.raises(psycopg.Error) as caught, client.cursor().copy("COPY t FROM STDIN") as copy:
         client.pgconn.put_copy_data(b"1000\t" + b"x" * 300_000 + b"\n")
         copy.write(b"1001\tv\n")
@@ -77,20 +77,20 @@ def test_too_much_copy_data_in_one_message(client: psycopg.Connection) -> None:
     assert client.execute("SELECT count(*) FROM t WHERE k >= 1000").fetchone() == (0,)
 
 
-def test_too_many_parameters(client: psycopg.Connection) -> None:
+def test_statement_with_too_many_parameters_is_rejected(client: psycopg.Connection) -> None:
     sql = f"SELECT {', '.join(['%s::int'] * 11)}"
     assert "at most 10 parameters" in _refused(client, sql, "54000", list(range(11)))
     assert client.execute("SELECT %s::int, %s::int", [1, 2]).fetchone() == (1, 2)
 
 
-def test_too_many_prepared_statements(client: psycopg.Connection) -> None:
+def test_preparing_too_many_statements_fails(client: psycopg.Connection) -> None:
     with pytest.raises(psycopg.Error) as caught:
         for i in range(6):
             client.execute(f"SELECT {i}", prepare=True)
     assert caught.value.sqlstate == "54000"
 
 
-def test_a_transaction_that_writes_too_much(client: psycopg.Connection) -> None:
+def test_transaction_that_writes_too_many_bytes_fails(client: psycopg.Connection) -> None:
     sql = "UPDATE t SET v = repeat('x', 1000)"
     assert "may write at most 102400 bytes" in _refused(client, sql, "54000", [])
     assert client.execute("SELECT count(*) FROM t WHERE v = 'v'").fetchone() == (450,)
@@ -104,20 +104,20 @@ def test_a_transaction_that_writes_too_much(client: psycopg.Connection) -> None:
     ],
     ids=["insert", "update"],
 )
-def test_a_far_too_large_statement_is_refused_before_it_holds_all_rows(
+def test_huge_write_hits_the_memory_limit_before_buffering_all_rows(
     client: psycopg.Connection, sql: str
 ) -> None:
     assert "at most 134217728 bytes of memory" in _refused(client, sql, "54000", [])
     assert client.execute("SELECT count(*), max(v) FROM t").fetchone() == (450, "v")
 
 
-def test_a_value_that_all_rows_share_counts_once(client: psycopg.Connection) -> None:
+def test_value_shared_by_all_rows_counts_once_toward_the_memory_limit(client: psycopg.Connection) -> None:
     one = "(SELECT repeat('v', 1000000) AS doc OFFSET 0) AS one"
     sql = f"UPDATE t SET v = left(doc, 1) FROM {one}, generate_series(1, 20)"
     assert client.execute(sql).rowcount == 450
 
 
-def test_a_transaction_that_writes_too_many_keys(client: psycopg.Connection) -> None:
+def test_transaction_that_writes_too_many_keys_fails(client: psycopg.Connection) -> None:
     client.execute("CREATE TABLE narrow (b bool)")
     sql = "INSERT INTO narrow SELECT true FROM generate_series(1, {})"
     assert "at most 600 rows and index entries" in _refused(client, sql.format(601), "54000", [])
@@ -126,7 +126,7 @@ def test_a_transaction_that_writes_too_many_keys(client: psycopg.Connection) -> 
     client.execute("DROP TABLE narrow")
 
 
-def test_a_transaction_that_locks_too_much(client: psycopg.Connection) -> None:
+def test_transaction_that_takes_too_many_locks_fails(client: psycopg.Connection) -> None:
     with client.transaction():
         client.execute("SELECT k FROM t WHERE k < 400 FOR UPDATE")
     sql = "INSERT INTO t SELECT k, 'v' FROM generate_series(1001, 1600) AS k"
@@ -134,21 +134,20 @@ def test_a_transaction_that_locks_too_much(client: psycopg.Connection) -> None:
     assert client.execute("SELECT count(*) FROM t").fetchone() == (450,)
 
 
-def test_a_wait_for_a_lock(small: str, client: psycopg.Connection) -> None:
+def test_lock_wait_limit_applies_unless_lock_timeout_is_set(small: str, client: psycopg.Connection) -> None:
     with psycopg.connect(small) as holder:
         holder.execute("UPDATE t SET v = 'w' WHERE k = 1")
         assert client.execute("SHOW lock_timeout").fetchone() == ("0",)
         _refused(client, "UPDATE t SET v = 'x' WHERE k = 1", "55P03", [])
-        client.execute("SET lock_timeout = '10s'")  # what is set holds, also where it is longer
+        client.execute("SET lock_timeout = '10s'")  # overrides the node's limit, even if longer
         with client.transaction(), pytest.raises(psycopg.errors.QueryCanceled):
             client.execute("SET LOCAL statement_timeout = '400ms'")
             client.execute("UPDATE t SET v = 'x' WHERE k = 1")
         holder.rollback()
 
 
-def test_too_many_connections(tmp_path: Path) -> None:
-    """On a node of its own: a client that hangs up does not wait until its place is given back, so those of other
-    tests may still count."""
+def test_connection_over_the_limit_is_rejected_until_another_closes(tmp_path: Path) -> None:
+    """This test starts its own node, because connections that other tests just closed may still count."""
     with LocalCluster(tmp_path, 1, ["--limit=connections=4"]) as cluster, ExitStack() as stack:
         url = cluster.nodes[0].url
         open_ones = [stack.enter_context(psycopg.connect(url)) for _ in range(4)]
@@ -159,54 +158,56 @@ def test_too_many_connections(tmp_path: Path) -> None:
 
 
 def _until_admitted(url: str) -> psycopg.Connection:
-    """Connect, as often as it takes until the place of one that hung up is given back."""
+    """Retry connecting until the node has freed the slot of a closed connection."""
     for _ in range(1000):
         try:
             return psycopg.connect(url)
         except psycopg.OperationalError:
             continue
-    raise AssertionError("no place was given back")
+    raise AssertionError("the node never freed a connection slot")
 
 
 def _sockets(url: str, count: int) -> list[socket.socket]:
     address = url.split("@")[1].split("/")[0].split(":")
-    made = [socket.create_connection((address[0], int(address[1])), timeout=BOUND_S) for _ in range(count)]
-    for sock in made:
-        sock.settimeout(BOUND_S)
-    return made
+    sockets = [
+        socket.create_connection((address[0], int(address[1])), timeout=TIMEOUT_S) for _ in range(count)
+    ]
+    for sock in sockets:
+        sock.settimeout(TIMEOUT_S)
+    return sockets
 
 
-def _all_of(sock: socket.socket) -> bytes:
+def _read_until_eof(sock: socket.socket) -> bytes:
     return b"".join(iter(lambda: sock.recv(65536), b""))
 
 
-def test_a_start_up_that_takes_too_long(small: str) -> None:
+def test_incomplete_startup_message_times_out(small: str) -> None:
     (silent,) = _sockets(small, 1)
     with silent:
         silent.sendall(b"\0\0")
-        said = _all_of(silent)
-    assert b"C57014\0" in said and b"canceling authentication due to timeout" in said
+        reply = _read_until_eof(silent)
+    assert b"C57014\0" in reply and b"canceling authentication due to timeout" in reply
 
 
-def test_a_start_up_packet_that_is_too_large(small: str) -> None:
+def test_oversized_startup_message_is_rejected(small: str) -> None:
     (large,) = _sockets(small, 1)
     with large:
         large.sendall(struct.pack("!ii", 10_001, 196608))
-        said = _all_of(large)
-    assert b"SFATAL\0" in said and b"C08P01\0" in said
+        reply = _read_until_eof(large)
+    assert b"SFATAL\0" in reply and b"C08P01\0" in reply
 
 
-def test_too_many_connections_that_never_log_in(small: str) -> None:
+def test_number_of_unauthenticated_connections_is_limited(small: str) -> None:
     silent = _sockets(small, 30)
-    refused = [said for said in map(_all_of, silent) if b"C53300\0" in said]
+    refused = [reply for reply in map(_read_until_eof, silent) if b"C53300\0" in reply]
     for sock in silent:
         sock.close()
-    assert len(refused) >= 6  # 2 * 4 + 16 are heard
+    assert len(refused) >= 6  # the node accepts 2 * 4 + 16 of the 30
     _until_admitted(small).close()
 
 
-def test_a_client_that_does_not_read_its_answer(small: str, client: psycopg.Connection) -> None:
-    """It is given up with its locks; what it left unread is bounded by the sockets' buffers."""
+def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client: psycopg.Connection) -> None:
+    """Once the socket buffers are full and the `unread` limit expires, the node disconnects the client."""
     (sock,) = _sockets(small, 1)
     with sock:
         body = b"user\0root\0database\0defaultdb\0\0"
@@ -218,7 +219,7 @@ def test_a_client_that_does_not_read_its_answer(small: str, client: psycopg.Conn
         assert client.execute("SELECT v FROM t WHERE k = 1").fetchone() == ("v",)
 
 
-def test_session_parameters_have_the_nodes_defaults(client: psycopg.Connection) -> None:
+def test_set_option_provides_the_default_of_a_session_parameter(client: psycopg.Connection) -> None:
     name = "idle_in_transaction_session_timeout"
     assert client.execute(f"SHOW {name}").fetchone() == ("20s",)
     client.execute(f"SET {name} = 0")
@@ -226,9 +227,9 @@ def test_session_parameters_have_the_nodes_defaults(client: psycopg.Connection) 
     assert client.execute(f"SHOW {name}").fetchone() == ("20s",)
 
 
-def test_limits_are_read_with_their_units() -> None:
-    found = parse_limits(["connections=7", "message_bytes=1MB", "lock_wait=1.5s", "transaction_bytes=2048"])
-    assert found == NodeLimits(
+def test_limit_options_are_parsed_with_units() -> None:
+    parsed = parse_limits(["connections=7", "message_bytes=1MB", "lock_wait=1.5s", "transaction_bytes=2048"])
+    assert parsed == NodeLimits(
         connections=7, message_bytes=1 << 20, lock_wait_us=1_500_000, transaction_bytes=2048
     )
     assert parse_limits(["lock_wait=0"]).lock_wait_us == 0
@@ -245,20 +246,20 @@ def test_limits_are_read_with_their_units() -> None:
         *("message_bytes=1TB", "message_bytes=10GB", "parameters=65536", "transaction_bytes=2GB"),
     ],
 )
-def test_limits_that_make_no_sense_are_refused(text: str) -> None:
+def test_invalid_limit_option_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError, match=f"--limit {text}"):
         parse_limits([text])
 
 
 @pytest.mark.parametrize("text", ["no_such=1", "statement_timeout", "statement_timeout=soon", "jit=maybe"])
-def test_settings_that_make_no_sense_are_refused(text: str) -> None:
+def test_invalid_set_option_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError, match=f"--set {text}"):
         parse_settings([text])
 
 
-def test_a_refused_limit_ends_the_start_with_one_line(tmp_path: Path) -> None:
+def test_start_with_an_invalid_limit_fails_with_a_one_line_error(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "txndb.server", "start", "--data", str(tmp_path / "d")]
     done = subprocess.run(
-        [*command, "--limit", "connections=0"], capture_output=True, text=True, timeout=BOUND_S, check=False
+        [*command, "--limit", "connections=0"], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
     )
     assert (done.returncode, done.stderr) == (1, "txndb: --limit connections=0: expected 1 … any.\n")

@@ -1,4 +1,4 @@
-"""`txndb node` against real processes."""
+"""Tests of the `txndb node` commands and of node failures, mostly with real processes."""
 
 import asyncio
 import json
@@ -26,23 +26,23 @@ def node(*arguments, code=0):
 
 @pytest.fixture
 def cluster(tmp_path):
-    with LocalCluster(tmp_path, 3) as made:
-        made.nodes.sort(key=lambda one: one.info.node)
-        wait_replicated(made.nodes)
-        with txndb.connect(made.nodes[0].url, autocommit=True) as conn:
+    with LocalCluster(tmp_path, 3) as running:
+        running.nodes.sort(key=lambda member: member.info.node)
+        wait_replicated(running.nodes)
+        with txndb.connect(running.nodes[0].url, autocommit=True) as conn:
             conn.execute("CREATE TABLE t (k int PRIMARY KEY, v int DEFAULT 0)")
             conn.execute("ALTER TABLE t SPLIT AT VALUES (50)")
             conn.execute("INSERT INTO t SELECT generate_series(1, 100)")
-        yield made
+        yield running
 
 
-def updated(gateway):
+def update_all_rows(gateway):
     with txndb.connect(gateway.url, autocommit=True) as conn:
         return conn.execute("UPDATE t SET v = v + 1").rowcount
 
 
 @pytest.mark.process
-def test_a_machine_is_replaced_at_its_address_and_another_leaves(cluster):
+def test_nodes_can_be_replaced_at_the_same_address_drained_and_decommissioned(cluster):
     first, second, third = cluster.nodes
     assert "would number 2" in node("decommission", 3, "--url", first.url, code=1)
     third.kill()
@@ -59,37 +59,37 @@ def test_a_machine_is_replaced_at_its_address_and_another_leaves(cluster):
     listed = json.loads(node("ls", "--json", "--url", new.url))
     assert [one["replicas"] for one in listed] == [0, 2, 0, 2, 2]
     assert "decommissioned" in node("ls", "--url", new.url).splitlines()[3]
-    assert updated(new) == 100
+    assert update_all_rows(new) == 100
     refusals = [line for line in new.log_path.read_text().splitlines() if "not node 3" in line]
-    assert len(refusals) <= 5  # of each member, itself included
+    assert len(refusals) <= 5  # at most one per member, including the new node
     with pytest.raises(StoreError, match="node 1 is decommissioned"):
         cluster.restart(first)
 
 
 @pytest.mark.process
-def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
+def test_G13_recover_restores_service_from_one_node_and_bars_the_lost_nodes(cluster):
     first, second, _ = cluster.nodes
     recover = ("recover", "--data", first.directory / "data", "--lost")
     assert "in use by another node" in node(*recover, "2,3", code=1)
-    for one in cluster.nodes:
-        one.kill()
+    for member in cluster.nodes:
+        member.kill()
     assert "this is node 1" in node(*recover, "1,2", code=1)
-    told = node(*recover, "2", "--yes")
-    assert "nothing to recover" in told and "need no recovery: node 3" in told and "--lost 2,3" in told
-    told = node(*recover, "2,3")
-    assert told.count("may be missing") == 2 and "Nothing was changed" in told
-    assert "tables defaultdb.public." in told and "oid" not in told
-    assert told.count("Sequences may have fallen back") == 1
+    output = node(*recover, "2", "--yes")
+    assert "nothing to recover" in output and "need no recovery: node 3" in output and "--lost 2,3" in output
+    output = node(*recover, "2,3")
+    assert output.count("may be missing") == 2 and "Nothing was changed" in output
+    assert "tables defaultdb.public." in output and "oid" not in output
+    assert output.count("Sequences may have fallen back") == 1
     assert "Ranges recovered: 2" in node(*recover, "2,3", "--yes")
     assert "nothing to recover" in node(*recover, "2,3", "--yes")
     cluster.restart(first)
     with pytest.raises(StoreError, match="node 2 is decommissioned"):
         cluster.restart(second)
     wait_replicated([first, new := cluster.add()])
-    assert updated(new) == 100
+    assert update_all_rows(new) == 100
 
 
-def test_a_login_without_a_quorum_is_told_the_cause_and_the_next_step():
+def test_login_without_a_quorum_names_the_unreachable_nodes_and_suggests_recovery():
     with SimulatedCluster(3, seed=1) as world:
         world.crash(2)
         world.crash(3)
@@ -103,15 +103,15 @@ def test_a_login_without_a_quorum_is_told_the_cause_and_the_next_step():
         world.connect(1).close()
 
 
-def test_a_node_that_met_damage_does_not_start_again(tmp_path):
-    async def meet_damage():
+def test_data_directory_is_quarantined_after_corruption(tmp_path):
+    async def report_corruption():
         env = RealEnvironment(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
         env.has_peers = lambda: True
         env.fatal(CorruptionError("a block is damaged"))
         await env.close()
 
     data = DataDir.open(tmp_path)
-    asyncio.run(meet_damage())
+    asyncio.run(report_corruption())
     data.close()
     with pytest.raises(StoreError, match="quarantined: a block is damaged"):
         DataDir.open(tmp_path)

@@ -1,4 +1,4 @@
-"""LISTEN and NOTIFY by an ordinary driver, over two nodes."""
+"""Tests of LISTEN and NOTIFY between two nodes, using psycopg."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from txndb.tools.localcluster import LocalCluster
 
 
 @pytest.mark.process
-def test_who_is_idle_is_told_at_once(tmp_path: Path) -> None:
+def test_notification_is_delivered_immediately_unless_the_listener_is_in_a_transaction(
+    tmp_path: Path,
+) -> None:
     with LocalCluster(tmp_path, 3) as cluster:
         urls = [node.url for node in cluster.nodes]
         with (
@@ -25,7 +27,7 @@ def test_who_is_idle_is_told_at_once(tmp_path: Path) -> None:
                 assert (heard.channel, heard.payload, heard.pid) == ("news", text, sender.info.backend_pid)
             assert sender.execute("SELECT pg_backend_pid()").fetchone() == (sender.info.backend_pid,)
 
-            # In a transaction it waits for the end.
+            # Delivery is deferred until the listener's transaction ends.
             listener.execute("BEGIN")
             sender.execute("NOTIFY news, 'three'")
             assert listener.execute("SELECT 1").fetchone() == (1,)

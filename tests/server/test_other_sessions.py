@@ -1,4 +1,4 @@
-"""Sessions of real nodes: ending them from elsewhere, and applications that never replay a transaction."""
+"""Tests on real nodes of terminating sessions, READ COMMITTED without retries, and role and database settings."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,7 +17,7 @@ def urls(tmp_path_factory):
         yield [node.url for node in cluster.nodes]
 
 
-def test_an_idle_transaction_is_ended_from_another_node(urls):
+def test_pg_terminate_backend_ends_an_idle_transaction_on_another_node(urls):
     with psycopg.connect(urls[0], autocommit=True) as admin, psycopg.connect(urls[1]) as idle:
         admin.execute("CREATE TABLE t (k int PRIMARY KEY)")
         idle.execute("INSERT INTO t VALUES (1)")
@@ -32,7 +32,7 @@ def test_an_idle_transaction_is_ended_from_another_node(urls):
             admin.execute("SELECT pg_terminate_backend(pg_backend_pid())")
 
 
-def test_a_database_that_asks_for_read_committed_needs_no_replays(urls):
+def test_database_that_defaults_to_read_committed_needs_no_client_retries(urls):
     with psycopg.connect(urls[0], autocommit=True, dbname="postgres") as admin:
         admin.execute("ALTER DATABASE postgres SET default_transaction_isolation = 'read committed'")
         admin.execute("CREATE TABLE counters AS SELECT k, 0 AS n FROM generate_series(1, 3) k")
@@ -52,7 +52,7 @@ def test_a_database_that_asks_for_read_committed_needs_no_replays(urls):
         assert admin.execute("SELECT n FROM counters ORDER BY k").fetchall() == [(180,), (90,), (90,)]
 
 
-def test_the_nearest_setting_counts(urls):
+def test_most_specific_of_database_role_and_client_settings_wins(urls):
     def shown(**options):
         with psycopg.connect(urls[2], **options) as client:
             return client.execute("SHOW app.who").fetchone()[0]

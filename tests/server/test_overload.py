@@ -1,4 +1,4 @@
-"""Admission control on a real node: what clients get when a tenant's queue is full."""
+"""Tests of admission control on a real node when a tenant's queue is full."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ADD = "UPDATE t SET v = v + 1 WHERE k = %s"
 
 
 async def _add_under_overload(node: LocalNode) -> tuple[list[OperationalError], int]:
-    """Return the errors of autocommit statements, and the sum that they and retried transactions have left."""
+    """Increment counters from many clients. Return the errors of the autocommit statements, and the final sum."""
     errors: list[OperationalError] = []
 
     async def client(key: int) -> None:
@@ -43,7 +43,7 @@ async def _add_under_overload(node: LocalNode) -> tuple[list[OperationalError], 
     return errors, row[0]
 
 
-def test_the_excess_is_refused_without_effect_and_the_driver_retries_it(tmp_path: Path) -> None:
+def test_full_queue_rejects_statements_without_effect_and_run_transaction_retries(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, 1) as cluster:
         errors, total = asyncio.run(_add_under_overload(cluster.nodes[0]))
         with urlopen(f"http://{cluster.nodes[0].info.http}/metrics") as page:

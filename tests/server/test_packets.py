@@ -1,4 +1,4 @@
-"""Packets, handshakes and errors between nodes, whole and damaged."""
+"""Tests of encoding and decoding the packets, handshakes and errors that nodes exchange, including corrupt input."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from txndb.server.peers.handshake import decode_hello, decode_welcome
 
 
 @given(st.lists(st.lists(st.binary(max_size=40), min_size=1, max_size=5), max_size=6), st.integers(1, 60))
-def test_packets_cut_anywhere_give_the_same_frames(packets: list[list[bytes]], piece: int) -> None:
+def test_packet_decoding_does_not_depend_on_chunk_boundaries(packets: list[list[bytes]], piece: int) -> None:
     stream = b"".join(encode_packet(frames) for frames in packets)
-    reader, got = PacketReader(), list[bytes]()
+    reader, decoded = PacketReader(), list[bytes]()
     for begin in range(0, len(stream), piece):
-        got += reader.feed(stream[begin : begin + piece])
-    assert got == [frame for frames in packets for frame in frames]
+        decoded += reader.feed(stream[begin : begin + piece])
+    assert decoded == [frame for frames in packets for frame in frames]
     assert reader.rest() == b""
 
 
@@ -43,7 +43,7 @@ def test_a_flipped_bit_never_passes_the_checksum(frame: bytes, data: st.DataObje
 
 
 @given(st.binary(max_size=40))
-def test_handshakes_never_raise_anything_else(frame: bytes) -> None:
+def test_malformed_handshake_raises_only_protocol_error(frame: bytes) -> None:
     for decode in (decode_hello, decode_welcome):
         try:
             decode(frame)
@@ -51,7 +51,7 @@ def test_handshakes_never_raise_anything_else(frame: bytes) -> None:
             assert "malformed" in e.message
 
 
-def test_errors_keep_class_and_words_on_the_wire() -> None:
+def test_errors_round_trip_with_their_class_and_fields() -> None:
     for error in (
         RetryError("a", detail="b", hint="c"),
         CorruptionError("x"),

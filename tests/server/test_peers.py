@@ -1,6 +1,6 @@
-"""A peer's connection that is lost while frames leave: what could not be sent is dropped and counted, and nobody fails.
+"""If a peer connection is lost during a send, the unsent frames are dropped and counted, and nothing raises.
 
-A transport refuses writes from the instant it begins to close, a turn of the loop before its protocol hears of it.
+An asyncio transport rejects writes as soon as it starts closing, one loop iteration before its protocol is notified.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class Caller:
-    """Node 1's transport, connected to a node 2 that is a bare socket."""
+    """The transport of node 1, with a plain socket that plays node 2."""
 
     def __init__(self) -> None:
         self.events: list[str] = []
@@ -40,14 +40,14 @@ class Caller:
         return f"127.0.0.1:{self.listener.getsockname()[1]}"
 
     async def begin(self) -> None:
-        """Become a member that dials node 2."""
+        """Start the transport and let it dial node 2."""
         asyncio.get_running_loop().set_exception_handler(lambda _, context: self.errors.append(str(context)))
         await self.transport.listen("127.0.0.1", 0)
         self.transport.start(NodeId(1), 1, CLUSTER, self.received)
         self.transport.set_address(NodeId(2), self.address)
 
     async def answer(self, error: str = "") -> socket.socket:
-        """Take the next dial and answer its hello; the other side's socket."""
+        """Accept the next connection as node 2, reply to its Hello, and return the accepted socket."""
         loop = asyncio.get_running_loop()
         sock, _ = await loop.sock_accept(self.listener)
         packets = PacketReader()
@@ -59,7 +59,7 @@ class Caller:
         return sock
 
     async def connect(self) -> socket.socket:
-        """Be connected to node 2."""
+        """Complete a connection to node 2, and return node 2's socket."""
         await self.begin()
         sock = await self.answer()
         await self.received.until(lambda: ("up", 2) in self.received.peers)
@@ -73,12 +73,12 @@ class Caller:
         await self.transport.close()
 
 
-def run(story: Callable[[Caller], Coroutine[Any, Any, None]]) -> None:
+def run(scenario: Callable[[Caller], Coroutine[Any, Any, None]]) -> None:
     async def bounded() -> None:
         caller = Caller()
         async with asyncio.timeout(3 * WAIT_S):
             try:
-                await story(caller)
+                await scenario(caller)
             finally:
                 await caller.close()
         assert not caller.errors
@@ -87,22 +87,23 @@ def run(story: Callable[[Caller], Coroutine[Any, Any, None]]) -> None:
         runner.run(bounded())
 
 
-def test_a_frame_for_a_connection_that_has_begun_to_close_is_dropped() -> None:
-    async def story(caller: Caller) -> None:
+def test_frame_sent_on_a_closing_connection_is_dropped() -> None:
+    async def scenario(caller: Caller) -> None:
         sock = await caller.connect()
-        caller.transport.set_address(NodeId(2), "127.0.0.1:1")  # hangs up; who sends has not heard of it yet
+        # Changing the address closes the connection, but the sender is notified only later.
+        caller.transport.set_address(NodeId(2), "127.0.0.1:1")
         caller.transport.send(NodeId(2), b"late")
         await caller.received.until(lambda: ("down", 2) in caller.received.peers)
         assert caller.dropped() == 1
         sock.close()
 
-    run(story)
+    run(scenario)
 
 
-def test_a_connection_reset_under_a_flush_in_pieces_ends_the_flush() -> None:
-    """The first piece beyond the high-water mark is written at once and finds the connection reset."""
+def test_connection_reset_during_a_flush_drops_the_remaining_frames() -> None:
+    """The first write above the high-water mark goes to the socket immediately, and discovers the reset."""
 
-    async def story(caller: Caller) -> None:
+    async def scenario(caller: Caller) -> None:
         sock = await caller.connect()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
         connection = caller.transport.peers[NodeId(2)]._connection
@@ -111,18 +112,18 @@ def test_a_connection_reset_under_a_flush_in_pieces_ends_the_flush() -> None:
         count = 4 * WRITE_HIGH_WATER_BYTES // COALESCE_BYTES_MAX
         for _ in range(count):
             caller.transport.send(NodeId(2), b"z" * COALESCE_BYTES_MAX)
-        sock.close()  # just before the flush, so nobody has heard of it then
+        sock.close()  # just before the flush, so that the transport has not noticed yet
         connection.resume_writing()
         await caller.received.until(lambda: ("down", 2) in caller.received.peers)
-        assert 0 < caller.dropped() < count, "some were handed to the socket before it said so"
+        assert 0 < caller.dropped() < count, "some frames must be written before the reset is noticed"
 
-    run(story)
+    run(scenario)
 
 
-def test_the_refusal_of_a_node_that_is_starting_is_in_nobodys_log() -> None:
-    """It ends by itself; every other refusal is logged once."""
+def test_rejection_by_a_starting_node_is_not_logged() -> None:
+    """This rejection is temporary. Any other rejection is logged once."""
 
-    async def story(caller: Caller) -> None:
+    async def scenario(caller: Caller) -> None:
         await caller.begin()
         for error in ("this node is starting and not a member yet", "full", "full"):
             (await caller.answer(error)).close()
@@ -132,4 +133,4 @@ def test_the_refusal_of_a_node_that_is_starting_is_in_nobodys_log() -> None:
         assert refusals == [f"cannot reach node 2 at {caller.address}: full"]
         sock.close()
 
-    run(story)
+    run(scenario)

@@ -1,4 +1,4 @@
-"""A node and the clients on macOS and Windows, as far as taking Linux's calls away can show."""
+"""Tests of nodes and clients on macOS and Windows, which are imitated by removing Linux's system calls."""
 
 import errno
 import re
@@ -59,7 +59,7 @@ def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
     assert f"F_FULLFSYNC {tmp_path}/n/log/" in synced and f"F_FULLFSYNC {tmp_path}/n/engine\n" in synced
 
 
-def test_an_embedded_database_on_macos_is_reopened(tmp_path):
+def test_embedded_database_created_on_macos_can_be_reopened(tmp_path):
     path = str(tmp_path / "file.db")
     program = f"import txndb\nwith txndb.connect({path!r}) as c: c.execute('CREATE TABLE t AS SELECT 7')"
     assert run("darwin", "python", program).returncode == 0
@@ -76,12 +76,12 @@ def test_an_embedded_database_on_macos_is_reopened(tmp_path):
         ("python", "import txndb; txndb.connect()"),
     ],
 )
-def test_a_node_says_that_it_does_not_run_on_windows(arguments):
+def test_starting_a_node_on_windows_fails_with_a_clear_error(arguments):
     result = run("win32", *arguments)
     assert result.returncode == 1 and "a txndb node does not run on Windows" in result.stderr
 
 
-def test_hosts_without_proc_have_a_name_of_their_own(monkeypatch):
+def test_host_id_depends_on_the_hostname_outside_linux(monkeypatch):
     monkeypatch.setattr(platform, "LINUX", False)
     here = platform.host_id()
     monkeypatch.setattr("socket.gethostname", lambda: "elsewhere")
@@ -89,7 +89,7 @@ def test_hosts_without_proc_have_a_name_of_their_own(monkeypatch):
 
 
 @pytest.mark.parametrize("code, is_raised", [(errno.ENOTSUP, False), (errno.EIO, True)])
-def test_a_failed_full_sync_is_not_covered_up_by_a_plain_one(monkeypatch, code, is_raised):
+def test_full_fsync_falls_back_to_fsync_only_if_unsupported(monkeypatch, code, is_raised):
     def fail(descriptor, command):
         raise OSError(code, "failed")
 
@@ -105,7 +105,7 @@ def test_a_failed_full_sync_is_not_covered_up_by_a_plain_one(monkeypatch, code, 
     assert synced == (["raised"] if is_raised else [99])
 
 
-def test_time_zones_do_not_need_the_systems_files():
+def test_time_zones_work_without_the_system_tz_database():
     program = "import txndb; print(txndb.connect().execute(\"SET timezone = 'US/Pacific'\").rowcount)"
     result = subprocess.run(
         [sys.executable, "-c", f"import zoneinfo; zoneinfo.reset_tzpath([]); {program}"], capture_output=True

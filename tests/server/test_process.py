@@ -1,4 +1,4 @@
-"""Real node processes: start, ready file, remembered ports, refusals, graceful and sudden ends, rejoining."""
+"""Tests of real node processes: startup, the ready file, saved ports, startup errors, shutdown and restart."""
 
 from __future__ import annotations
 
@@ -23,36 +23,36 @@ pytestmark = pytest.mark.process
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[LocalNode]:
-    """One founded node, which the test may end."""
+    """Yield the node of a new one-node cluster. The test may stop it."""
     with LocalCluster(tmp_path, 1) as cluster:
         yield cluster.nodes[0]
 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNode]:
-    """One founded node, which stays as it is."""
+    """Yield a node that the module's tests share, and must not change or stop."""
     with LocalCluster(tmp_path_factory.mktemp("shared"), 1) as cluster:
         yield cluster.nodes[0]
 
 
 @pytest.fixture(scope="module")
-def left(tmp_path_factory: pytest.TempPathFactory) -> LocalNode:
-    """A node that has stopped; what it left is to be copied."""
+def stopped_template(tmp_path_factory: pytest.TempPathFactory) -> LocalNode:
+    """Return a stopped node whose directory the `stopped` fixture copies."""
     with LocalCluster(tmp_path_factory.mktemp("left"), 1) as cluster:
         return cluster.nodes[0]
 
 
 @pytest.fixture
-def stopped(left: LocalNode, tmp_path: Path) -> LocalNode:
-    """A stopped node's directory of one's own."""
-    shutil.copytree(left.directory, tmp_path / "node")
-    copy = LocalNode(left.number, tmp_path / "node", [])
-    copy.ready = left.ready
+def stopped(stopped_template: LocalNode, tmp_path: Path) -> LocalNode:
+    """Return a stopped node with a private data directory that the test may modify."""
+    shutil.copytree(stopped_template.directory, tmp_path / "node")
+    copy = LocalNode(stopped_template.number, tmp_path / "node", [])
+    copy.ready = stopped_template.ready
     return copy
 
 
 def start(node: LocalNode, *options: str) -> subprocess.CompletedProcess[str]:
-    """Start a node that must fail; waits for its end."""
+    """Start a node that is expected to fail, and wait for it to exit."""
     command = [
         sys.executable,
         "-m",
@@ -72,7 +72,7 @@ def page(node: LocalNode, path: str) -> str:
         return b"".join(iter(lambda: sock.recv(65536), b"")).decode()
 
 
-def test_a_node_starts_serves_its_pages_and_stops_with_zero(node: LocalNode) -> None:
+def test_node_starts_serves_http_and_exits_with_status_zero(node: LocalNode) -> None:
     info = node.info
     assert info.node == 1
     assert info.pid == (node.process.pid if node.process else 0)
@@ -94,14 +94,14 @@ def test_ports_and_identity_survive_a_kill(node: LocalNode) -> None:
     assert after.pid != before.pid
 
 
-def test_a_second_start_on_its_directory_is_refused(shared: LocalNode) -> None:
+def test_second_node_on_the_same_data_directory_is_refused(shared: LocalNode) -> None:
     done = start(shared)
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
     assert f"is in use by another node (process {shared.info.pid})" in done.stderr
     assert "200 OK" in page(shared, "/healthz")
 
 
-def test_a_node_of_another_cluster_is_refused(shared: LocalNode, stopped: LocalNode) -> None:
+def test_node_cannot_join_a_different_cluster(shared: LocalNode, stopped: LocalNode) -> None:
     done = start(stopped, "--join", shared.info.rpc)
     assert done.returncode == 1
     last = done.stderr.splitlines()[-1]
@@ -110,7 +110,7 @@ def test_a_node_of_another_cluster_is_refused(shared: LocalNode, stopped: LocalN
     assert shared.info.cluster_id in last
 
 
-def test_a_damaged_log_is_refused_and_left_alone(stopped: LocalNode) -> None:
+def test_corrupt_log_prevents_startup_and_is_not_modified(stopped: LocalNode) -> None:
     segment = next((stopped.directory / "data" / "log").glob("*.log"))
     damaged = bytearray(segment.read_bytes())
     damaged[200] ^= 0xFF
@@ -121,14 +121,14 @@ def test_a_damaged_log_is_refused_and_left_alone(stopped: LocalNode) -> None:
     assert segment.read_bytes() == damaged
 
 
-def test_half_a_store_is_refused(stopped: LocalNode) -> None:
+def test_missing_log_directory_prevents_startup(stopped: LocalNode) -> None:
     shutil.rmtree(stopped.directory / "data" / "log")
     done = start(stopped)
     assert (done.returncode, done.stderr.count("\n")) == (1, 1)
     assert done.stderr.startswith("txndb: ")
 
 
-def test_a_full_disk_is_one_clear_line(tmp_path: Path) -> None:
+def test_start_on_a_full_disk_fails_with_a_one_line_error(tmp_path: Path) -> None:
     mount = ["mount", "-t", "tmpfs", "-o", "size=64k", "tmpfs", str(tmp_path)]
     if os.geteuid() != 0 or subprocess.run(mount, capture_output=True, check=False).returncode != 0:
         pytest.skip("needs the right to mount a small tmpfs")
@@ -143,7 +143,7 @@ def test_a_full_disk_is_one_clear_line(tmp_path: Path) -> None:
         subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
 
-def test_joining_nobody_is_said(tmp_path: Path) -> None:
+def test_unreachable_join_address_is_logged(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
     node = LocalNode(1, tmp_path, [])
@@ -157,11 +157,11 @@ def test_joining_nobody_is_said(tmp_path: Path) -> None:
     assert code == 0
 
 
-def test_an_interrupt_at_the_terminal_is_not_for_the_nodes(shared: LocalNode) -> None:
+def test_local_node_runs_in_a_separate_process_group_to_avoid_ctrl_c(shared: LocalNode) -> None:
     assert os.getpgid(shared.info.pid) != os.getpgid(0)
 
 
-def test_the_ready_file_is_what_the_ready_line_says(shared: LocalNode) -> None:
+def test_ready_file_matches_the_ready_message(shared: LocalNode) -> None:
     data = (shared.directory / "ready.json").read_bytes()
     info = msgspec.json.decode(data, type=ReadyInfo)
     assert info == shared.info
@@ -169,7 +169,7 @@ def test_the_ready_file_is_what_the_ready_line_says(shared: LocalNode) -> None:
         assert part in info.line()
 
 
-def test_a_node_stops_with_the_program_that_started_it(node: LocalNode) -> None:
+def test_node_stops_when_its_parent_closes_stdin(node: LocalNode) -> None:
     process = node.process
     assert process is not None and process.stdin is not None
     process.stdin.write(b"ignored")
@@ -180,7 +180,7 @@ def test_a_node_stops_with_the_program_that_started_it(node: LocalNode) -> None:
     assert "stopped" in node.last_log_line()
 
 
-def test_a_number_is_a_port_and_joining_oneself_is_refused(tmp_path: Path) -> None:
+def test_node_started_with_bare_port_numbers_refuses_to_join_itself(tmp_path: Path) -> None:
     port = str(free_port())
     done = start(
         LocalNode(1, tmp_path, []), "--sql", "0", "--http", "0", "--rpc", port, "--join", f"localhost:{port}"
@@ -188,7 +188,7 @@ def test_a_number_is_a_port_and_joining_oneself_is_refused(tmp_path: Path) -> No
     assert done.returncode == 1 and "is this node's own address" in done.stderr
 
 
-def test_ports_that_a_node_chooses_are_none_of_outgoing_connections(shared: LocalNode) -> None:
+def test_automatically_chosen_ports_are_below_the_ephemeral_range(shared: LocalNode) -> None:
     assert all(
         int(one.rpartition(":")[2]) < 32768 for one in (shared.info.sql, shared.info.rpc, shared.info.http)
     )

@@ -1,4 +1,4 @@
-"""The comparison of replicas by their checksums, as the demo and `txndb jepsen` make it."""
+"""Tests of the replica checksum comparison that the demo and `txndb jepsen` use."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from txndb.tools.demo import compare
         ([], None),
     ],
 )
-def test_replicas_agree_only_at_one_index(
+def test_comparison_is_inconclusive_unless_all_replicas_are_at_the_same_log_index(
     nodes: list[dict[int, tuple[int, str]]], verdict: bool | None
 ) -> None:
     assert compare(nodes) is verdict
 
 
-def test_replicas_agree_although_a_node_is_new_and_another_is_gone() -> None:
+def test_partial_comparison_ignores_missing_replicas() -> None:
     nodes = [{1: (5, "x"), 2: (1, "a")}, {1: (5, "x")}, {}]
     assert compare(nodes) is None and compare(nodes, complete=False) is True
     assert compare([{1: (5, "x")}, {1: (5, "y")}, {}], complete=False) is False

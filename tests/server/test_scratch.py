@@ -1,4 +1,4 @@
-"""Temporary files: nothing of them stays, and they leave room for the log."""
+"""Scratch files leave nothing behind on disk, and never use the space reserved for the Raft log."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from txndb.server.disk.io import ThreadIo
 from txndb.server.disk.scratch import FileScratch
 
 
-async def _with(directory: Path) -> tuple[ThreadIo, FileScratch]:
+async def _open_scratch(directory: Path) -> tuple[ThreadIo, FileScratch]:
     io = ThreadIo("scratch")
     return io, FileScratch(str(directory), io)
 
 
-def test_what_was_written_is_read_and_has_no_name(tmp_path: Path) -> None:
+def test_scratch_file_returns_written_data_and_has_no_directory_entry(tmp_path: Path) -> None:
     async def run() -> None:
-        io, file = await _with(tmp_path)
+        io, file = await _open_scratch(tmp_path)
         first, second = await file.write(b"one"), await file.write(b"second")
         assert (await file.read(second, 6), await file.read(first, 3)) == (b"second", b"one")
         assert os.listdir(tmp_path) == []
@@ -31,9 +31,11 @@ def test_what_was_written_is_read_and_has_no_name(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_nearly_full_disk_is_left_to_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scratch_write_fails_when_the_disk_is_nearly_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def run() -> None:
-        io, file = await _with(tmp_path)
+        io, file = await _open_scratch(tmp_path)
         monkeypatch.setattr(scratch, "ROOM_BYTES_MIN", 1 << 62)
         with pytest.raises(DiskFullError):
             await file.write(b"one")

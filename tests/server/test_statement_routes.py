@@ -1,4 +1,4 @@
-"""Every kind of statement has the same result and effects, by whichever route it reaches the executor."""
+"""Each kind of statement has the same result and effects on every route to the executor, such as COPY or a cursor."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from txndb.sql.session import streaming
 
 
 class Kind(NamedTuple):
-    """A statement that returns the number 2, and what else it does."""
+    """A statement that returns the number 2, with flags for its side effects."""
 
     sql: str
     deletes: bool = False
@@ -134,7 +134,7 @@ def test_a_statement_behaves_the_same_on_every_route(database, route, name):
 
 @pytest.mark.parametrize("clause", ["", "AS OF SYSTEM TIME '{then}'"])
 @pytest.mark.parametrize("route", ["simple", "script", "extended", "resumed portal", "EXECUTE", "COPY"])
-def test_a_long_result_begins_before_its_last_row_is_computed(database, monkeypatch, route, clause):
+def test_large_result_starts_streaming_before_its_last_row_is_computed(database, monkeypatch, route, clause):
     client, then = database
     monkeypatch.setattr(streaming, "GATHERED_BYTES", 1000)
     client.query("ROLLBACK; DEALLOCATE ALL")

@@ -1,4 +1,4 @@
-"""`txndb start --processes N` is one service to its operator."""
+"""Tests of `txndb start --processes N`, which runs several worker processes as a single service."""
 
 import os
 import signal
@@ -22,7 +22,7 @@ from txndb.tools.localcluster import LocalNode
 pytestmark = pytest.mark.process
 
 
-def until(condition):
+def wait_until(condition):
     deadline_s = time.monotonic() + 60
     while True:
         with suppress(OSError, psycopg.OperationalError):
@@ -53,7 +53,7 @@ def has_ended(pid):
         return True
 
 
-def refusal(machine, *options):
+def start_error(machine, *options):
     command = [sys.executable, "-m", "txndb.server", "start", "--data", machine.directory / "data", *options]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert ended.returncode == 1
@@ -71,7 +71,7 @@ def machine(tmp_path):
         node.stop()
 
 
-def test_two_processes_have_one_address_one_health_check_and_one_signal(machine):
+def test_two_workers_share_one_address_restart_after_a_kill_and_stop_together(machine):
     assert (machine.info.nodes, machine.info.pid) == ((1, 2), machine.process.pid)
     assert gateways(machine) == {1, 2}
     with urlopen(f"http://{machine.info.http}/metrics") as answer:
@@ -79,55 +79,56 @@ def test_two_processes_have_one_address_one_health_check_and_one_signal(machine)
     query(machine, "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)")
     query(machine, "ALTER TABLE t SPLIT AT VALUES (50)")
     holders = "SELECT array_agg(node_id ORDER BY node_id) FROM txndb_internal.replicas"
-    until(lambda: query(machine, holders) == [([1, 2],)])
+    wait_until(lambda: query(machine, holders) == [([1, 2],)])
 
     # The cancel request is the next connection, so it reaches the other process.
     with psycopg.connect(machine.url, autocommit=True) as sleeper, ThreadPoolExecutor() as pool:
         sleeping = pool.submit(sleeper.execute, "SELECT pg_sleep(60)")
         with psycopg.connect(machine.url, autocommit=True) as watcher, psycopg.connect(machine.url):
             asleep = "SELECT 1 FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'"
-            until(lambda: watcher.execute(asleep).fetchall())
+            wait_until(lambda: watcher.execute(asleep).fetchall())
         sleeper.cancel()
         assert isinstance(sleeping.exception(30), psycopg.errors.QueryCanceled)
 
     for directory in ("processes/2", "."):
         pid = worker_pid(machine, directory)
         os.kill(pid, signal.SIGKILL)
-        until(lambda pid=pid: has_ended(pid) and gateways(machine) == {1, 2})
+        wait_until(lambda pid=pid: has_ended(pid) and gateways(machine) == {1, 2})
         assert query(machine, "SELECT count(*) FROM t") == [(100,)]
-    until(lambda: urlopen(f"http://{machine.info.http}/healthz").close() is None)
+    wait_until(lambda: urlopen(f"http://{machine.info.http}/healthz").close() is None)
 
     pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
-    with psycopg.connect(machine.url) as writer:  # the other process has no client, but one of the rows
+    # One of the two rows belongs to the other worker, which has no client of its own.
+    with psycopg.connect(machine.url) as writer:
         writer.execute("INSERT INTO t VALUES (0), (101)")
         machine.process.terminate()
-        until(lambda: machine.log_path.read_text().count("stopping: draining") == 2)
+        wait_until(lambda: machine.log_path.read_text().count("stopping: draining") == 2)
         writer.execute("SELECT pg_sleep(0.5)")
     assert machine.process.wait(60) == 0
     assert all(map(has_ended, pids))
     with pytest.raises(txndb.Error, match="data of several processes"):
         txndb.connect(machine.directory / "data")
-    assert "holds the data of 2 processes" in refusal(machine)
+    assert "holds the data of 2 processes" in start_error(machine)
 
 
-def test_workers_end_with_a_killed_supervisor_and_one_can_be_decommissioned(machine):
+def test_workers_exit_when_the_supervisor_is_killed_and_can_be_decommissioned(machine):
     query(machine, "CREATE TABLE t AS SELECT 7")
-    assert "is in use by another node" in refusal(machine, "--processes", "2", "--sql", "127.0.0.2")
+    assert "is in use by another node" in start_error(machine, "--processes", "2", "--sql", "127.0.0.2")
     pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
     machine.kill()
-    until(lambda: all(map(has_ended, pids)))
+    wait_until(lambda: all(map(has_ended, pids)))
     machine.spawn()
     machine.wait_ready()
     query(machine, "ALTER NODE 2 DECOMMISSION")
-    until((machine.directory / "data/processes/2.decommissioned").exists)
+    wait_until((machine.directory / "data/processes/2.decommissioned").exists)
     assert gateways(machine) == {1}
     assert query(machine, "TABLE t") == [(7,)]
     machine.stop()
     (machine.directory / "data/processes/1.decommissioned").touch()
-    assert "are decommissioned" in refusal(machine, "--processes", "2")
+    assert "are decommissioned" in start_error(machine, "--processes", "2")
 
 
-def test_further_processes_listen_where_they_advertise(tmp_path):
+def test_second_worker_increments_both_its_rpc_port_and_its_advertised_port(tmp_path):
     config = ServerConfig(tmp_path, advertise="db1:7000")
     supervisor = Supervisor(config, MachineDir(tmp_path), 2)
     second = supervisor._config_of(supervisor._workers[1], config, config.listeners({})["rpc"])
@@ -135,12 +136,12 @@ def test_further_processes_listen_where_they_advertise(tmp_path):
 
 
 @pytest.mark.parametrize("text", ["0", "-1", "two", "", "257"])
-def test_a_wrong_number_of_processes_is_refused(text):
+def test_invalid_process_count_is_rejected(text):
     with pytest.raises(ConfigError, match="expected auto, or a number"):
         parse_processes(text)
 
 
-def test_auto_heeds_the_quota_of_a_container(tmp_path, monkeypatch):
+def test_usable_cores_respects_the_cgroup_cpu_quota(tmp_path, monkeypatch):
     monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
     (tmp_path / "cpu.max").write_text("max 100000\n")
     assert platform.usable_cores() == len(os.sched_getaffinity(0))

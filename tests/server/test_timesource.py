@@ -1,4 +1,4 @@
-"""Where a node has its time from, and how far it may be off."""
+"""Tests of a node's time sources and their error bounds."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from txndb.platform import UNBOUNDED_US, KernelClock, host_id
 from txndb.server.timesource import make_time_source
 
 
-def test_time_sources() -> None:
+def test_fixed_and_auto_time_sources_report_their_error_bounds() -> None:
     fixed = make_time_source("fixed:250")
     assert fixed.error_us() == 250
     first, second = fixed.monotonic_us(), fixed.monotonic_us()
@@ -25,7 +25,7 @@ def test_time_sources() -> None:
     assert host_id() == host_id()
 
 
-def test_the_kernel_source_is_refused_where_nothing_synchronises_the_clock() -> None:
+def test_kernel_time_source_requires_a_synchronized_clock() -> None:
     if KernelClock().error_us() == UNBOUNDED_US:
         with pytest.raises(StoreError, match="does not say that its clock is synchronised"):
             make_time_source("kernel")
@@ -34,8 +34,8 @@ def test_the_kernel_source_is_refused_where_nothing_synchronises_the_clock() -> 
 
 
 @pytest.mark.parametrize(("status", "offset"), [(0, -40_000), (0x2000, 39_999_001)], ids=["micro", "nano"])
-def test_what_is_still_to_be_slewed_is_an_error(status: int, offset: int) -> None:
-    def adjtimex(reference) -> int:  # the real one would need this machine's clock to be set
+def test_error_bound_includes_the_offset_that_the_kernel_has_yet_to_correct(status: int, offset: int) -> None:
+    def adjtimex(reference) -> int:  # a fake, to avoid adjusting this machine's clock
         reference._obj.status, reference._obj.offset, reference._obj.maxerror = status, offset, 500
         return 0
 

@@ -1,4 +1,4 @@
-"""The transport over real sockets on ephemeral loopback ports: frames, calls, snapshots, and what goes wrong."""
+"""Tests of the transport between nodes over loopback sockets: frames, RPCs, snapshots and failures."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 
 class Member:
-    """A transport, what it received, and its address."""
+    """A cluster member's transport, with its address and a record of the messages that it received."""
 
     listening: ClassVar[list[Member]] = []
 
@@ -51,7 +51,7 @@ class Member:
 
 
 async def pair() -> tuple[Member, Member]:
-    """Two connected members."""
+    """Return two members that are connected to each other."""
     a, b = (await Member(1).listen()).start(), (await Member(2).listen()).start()
     a.transport.set_address(b.node, b.address)
     b.transport.set_address(a.node, a.address)
@@ -65,11 +65,11 @@ async def close(*members: Member) -> None:
         await member.transport.close()
 
 
-def run(story: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
     async def bounded() -> None:
         try:
             async with asyncio.timeout(3 * WAIT_S):
-                await story()
+                await scenario()
         finally:  # uvloop never returns from closing a loop that has an open listener
             while Member.listening:
                 await close(Member.listening.pop())
@@ -83,8 +83,8 @@ async def dial(address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter
     return await asyncio.open_connection(host, int(port))
 
 
-async def answer_to(member: Member, hello: Hello) -> str:
-    """The error a listener answers a hello with."""
+async def handshake_error(member: Member, hello: Hello) -> str:
+    """Send `hello` to a member, and return the error in its reply, which is empty on success."""
     reader, writer = await dial(member.address)
     writer.write(encode_hello(hello))
     frames: list[bytes] = []
@@ -103,8 +103,8 @@ async def is_closed(reader: asyncio.StreamReader) -> bool:
         return True
 
 
-def test_frames_arrive_in_order_both_ways_and_large_ones_whole() -> None:
-    async def story() -> None:
+def test_frames_of_any_size_arrive_intact_and_in_order() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         sent = [b"", b"x" * 3_000_000, *(b"%d" % i for i in range(5000)), b"y" * 300_000]
         for frame in sent:
@@ -116,11 +116,11 @@ def test_frames_arrive_in_order_both_ways_and_large_ones_whole() -> None:
         assert a.received.frames == [(2, b"back")]
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
 def test_a_restarted_peer_is_reached_again_at_its_address() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         port = int(b.address.rpartition(":")[2])
         await b.transport.close()
@@ -133,11 +133,11 @@ def test_a_restarted_peer_is_reached_again_at_its_address() -> None:
         await again.received.until(lambda: again.received.frames == [(NodeId(1), b"found")])
         await close(a, again)
 
-    run(story)
+    run(scenario)
 
 
 def test_a_peer_that_moved_is_reached_at_its_new_address() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         moved = (await Member(2).listen()).start(incarnation=2)
         a.transport.set_address(b.node, moved.address)
@@ -146,14 +146,14 @@ def test_a_peer_that_moved_is_reached_at_its_new_address() -> None:
         await moved.received.until(lambda: moved.received.frames == [(NodeId(1), b"there")])
         await close(a, b, moved)
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("bad", ["[::1]", "db..example:7433", "x" * 70 + ":7433", "h\u00e9..:5", "a\0b:5"])
-def test_an_address_that_is_none_is_said_and_left_out(bad: str) -> None:
-    """A member's row may hold it: the node that reads it must start, and reach the others."""
+def test_invalid_peer_address_is_logged_and_ignored(bad: str) -> None:
+    """A stored member record may contain an invalid address. The node must still start and reach its other peers."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = (await Member(1).listen()).start(), (await Member(2).listen()).start()
         a.transport.set_address(b.node, bad)
         assert [line for line in a.events if "cannot reach node 2" in line and "is not an address" in line]
@@ -161,14 +161,14 @@ def test_an_address_that_is_none_is_said_and_left_out(bad: str) -> None:
         await a.received.until(lambda: ("up", 2) in a.received.peers)
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_name_that_the_resolver_does_not_take_ends_no_peer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The dial raises `UnicodeError`, which is no `OSError`; the member is dialled again when it moves."""
+def test_peer_connects_to_a_new_address_after_an_invalid_hostname(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Dialing the invalid name raises `UnicodeError` instead of `OSError`, which must not stop the reconnect loop."""
     monkeypatch.setattr("txndb.server.peers.links.parse_address", lambda address: address.rsplit(":", 1))
 
-    async def story() -> None:
+    async def scenario() -> None:
         b = (await Member(2).listen()).start()
         complained, received = asyncio.Event(), Recorder()
         local = LocalEndpoint(NodeId(1), 1, CLUSTER, received, lambda _: complained.set())
@@ -180,11 +180,11 @@ def test_a_name_that_the_resolver_does_not_take_ends_no_peer(monkeypatch: pytest
         await peer.close()
         await close(b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_full_queue_drops_and_counts() -> None:
-    async def story() -> None:
+def test_full_send_queue_drops_frames_and_counts_them() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         frame = b"z" * (PEER_QUEUE_BYTES_MAX // 4)
         for _ in range(6):
@@ -194,7 +194,7 @@ def test_a_full_queue_drops_and_counts() -> None:
         await b.received.until(lambda: len(b.received.frames) == 4)
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -207,26 +207,26 @@ def test_a_full_queue_drops_and_counts() -> None:
         (Hello(VERSION, CLUSTER, 2, 4, 1), "incarnation 4 of node 2 is dead"),
     ],
 )
-def test_a_wrong_hello_is_refused_with_its_reason(hello: Hello, error: str) -> None:
-    async def story() -> None:
+def test_invalid_handshake_is_rejected_with_a_reason(hello: Hello, error: str) -> None:
+    async def scenario() -> None:
         member = (await Member(1).listen()).start()
-        assert await answer_to(member, Hello(VERSION, CLUSTER, 2, 5, 1)) == ""
-        assert error in await answer_to(member, hello)
+        assert await handshake_error(member, Hello(VERSION, CLUSTER, 2, 5, 1)) == ""
+        assert error in await handshake_error(member, hello)
         assert any(error in line for line in member.events)
         await close(member)
 
-    run(story)
+    run(scenario)
 
 
-def test_nothing_is_accepted_before_the_node_is_a_member() -> None:
-    async def story() -> None:
+def test_handshakes_and_rpcs_are_rejected_until_the_node_has_joined() -> None:
+    async def scenario() -> None:
         member, caller = await Member(1).listen(), await Member(2).listen()
-        assert "not a member yet" in await answer_to(member, Hello(VERSION, CLUSTER, 2, 1, 1))
+        assert "not a member yet" in await handshake_error(member, Hello(VERSION, CLUSTER, 2, 1, 1))
         with pytest.raises(UnavailableError, match="not a member yet"):
             await caller.transport.call(member.address, "echo", b"", 5_000_000)
         await close(member, caller)
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -240,8 +240,8 @@ def test_nothing_is_accepted_before_the_node_is_a_member() -> None:
         encode_hello(Hello(VERSION, CLUSTER, 2, 1, 1)) + b"\x04\x00\x00\x00\x00\x00\x00\x00\x09\x00\x00\x00",
     ],
 )
-def test_garbage_closes_the_connection_and_only_that(garbage: bytes) -> None:
-    async def story() -> None:
+def test_garbage_closes_only_the_connection_that_sent_it(garbage: bytes) -> None:
+    async def scenario() -> None:
         a, b = await pair()
         reader, writer = await dial(a.address)
         writer.write(garbage)
@@ -252,13 +252,13 @@ def test_garbage_closes_the_connection_and_only_that(garbage: bytes) -> None:
         await a.received.until(lambda: (NodeId(2), b"still here") in a.received.frames)
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_silent_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_unidentified_connections_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.server.peers.transport.UNIDENTIFIED_MAX", 2)
 
-    async def story() -> None:
+    async def scenario() -> None:
         member = (await Member(1).listen()).start()
         silent = [await dial(member.address) for _ in range(2)]
         reader, writer = await dial(member.address)
@@ -267,14 +267,14 @@ def test_silent_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
             w.close()
         await close(member)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_half_open_connection_is_dropped_after_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_handshake_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.server.peers.transport.IDENTIFY_TIMEOUT_S", 0.05)
     monkeypatch.setattr("txndb.server.peers.links.HANDSHAKE_TIMEOUT_S", 0.05)
 
-    async def story() -> None:
+    async def scenario() -> None:
         member = (await Member(1).listen()).start()
         for opening in (b"", MAGIC[:2], MAGIC, MAGIC + b"\x09\x00"):
             reader, writer = await dial(member.address)
@@ -283,11 +283,11 @@ def test_a_half_open_connection_is_dropped_after_its_time(monkeypatch: pytest.Mo
             writer.close()
         await close(member)
 
-    run(story)
+    run(scenario)
 
 
-def test_calls_answer_and_errors_keep_their_class() -> None:
-    async def story() -> None:
+def test_rpc_returns_its_result_or_raises_the_original_error_class() -> None:
+    async def scenario() -> None:
         a, b = await pair()
 
         def call(method: str, payload: bytes) -> Awaitable[bytes]:
@@ -306,14 +306,14 @@ def test_calls_answer_and_errors_keep_their_class() -> None:
             await a.transport.call("127.0.0.1:1", "echo", b"", 2_000_000)
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_call_that_fails_ends_no_other_call_and_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They share a channel, and to close it would cancel them all. Also when the channel is replaced."""
+def test_rpc_timeout_does_not_cancel_other_rpcs_or_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The calls share a gRPC channel. Replacing it after repeated timeouts must not close it while it is in use."""
     monkeypatch.setattr("txndb.server.peers.rpc.SILENT_CALLS_MAX", 2)
 
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         go_on = asyncio.Event()
 
@@ -337,17 +337,16 @@ def test_a_call_that_fails_ends_no_other_call_and_no_snapshot(monkeypatch: pytes
         assert (await waiting, await snapshot) == (b"p", b"2")
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_closed_transport_has_hung_up_on_callers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whether the gRPC server, whose threads close connections when they come to it, has done so or not: a loop cannot
-    be closed while one of its connections is open."""
+def test_closing_the_transport_closes_proxied_grpc_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The event loop cannot close while a connection is open, so the transport must not wait for gRPC to close it."""
     caller, slow_server = socket.socket(), socket.create_server(("127.0.0.1", 0))
     caller.setblocking(False)
     slow_server.setblocking(False)
 
-    async def story() -> None:
+    async def scenario() -> None:
         member = (await Member(1).listen()).start()
         monkeypatch.setattr(member.transport, "_rpc_address", slow_server.getsockname())
         host, port = member.address.split(":")
@@ -361,13 +360,13 @@ def test_a_closed_transport_has_hung_up_on_callers(monkeypatch: pytest.MonkeyPat
             assert await loop.sock_recv(joined, 100) == b""
 
     with caller, slow_server:
-        run(story)
+        run(scenario)
 
 
-def test_a_call_on_a_channel_that_is_closed_is_unavailable_not_cancelled() -> None:
-    """Whoever calls was not cancelled: a node's tasks would end without a word."""
+def test_closing_the_rpc_client_fails_pending_calls_with_unavailable_error() -> None:
+    """A `CancelledError` would silently end the calling task, although that task was never cancelled."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         client = RpcClient()
         calling = asyncio.ensure_future(client.call(b.address, "hang", b"", 20_000_000))
@@ -383,13 +382,13 @@ def test_a_call_on_a_channel_that_is_closed_is_unavailable_not_cancelled() -> No
         await client.close()
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_damaged_call_is_not_executed_and_a_damaged_answer_says_nothing(
+def test_corrupt_rpc_request_is_not_executed_and_corrupt_reply_is_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         for coder in ("encode_call", "encode_answer"):
             with monkeypatch.context() as wires:
@@ -401,11 +400,11 @@ def test_a_damaged_call_is_not_executed_and_a_damaged_answer_says_nothing(
         assert await a.transport.call(b.address, "echo", b"p", 5_000_000) == b"p"
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_damaged_head_of_a_snapshot_is_refused() -> None:
-    async def story() -> None:
+def test_corrupt_snapshot_header_is_rejected() -> None:
+    async def scenario() -> None:
         import grpc.aio
 
         member = (await Member(1).listen()).start()
@@ -419,20 +418,20 @@ def test_a_damaged_head_of_a_snapshot_is_refused() -> None:
         assert len(member.received.snapshots) == 1
         await close(member)
 
-    run(story)
+    run(scenario)
 
 
 def flipped(message: bytes) -> bytes:
-    """A message of which one bit changed on the way."""
+    """Return the message with one bit flipped."""
     return message[:-1] + bytes([message[-1] ^ 4])
 
 
-def test_snapshots_stream_and_end_early_with_the_receivers_error() -> None:
+def test_snapshot_is_streamed_and_a_receiver_error_reaches_the_sender() -> None:
     async def chunks() -> AsyncIterator[bytes]:
         for i in range(40):
             yield bytes([i]) * 100_000
 
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         assert await a.transport.send_snapshot(b.node, b"head", chunks()) == b"40"
         sender, header, received = b.received.snapshots[0]
@@ -444,13 +443,13 @@ def test_snapshots_stream_and_end_early_with_the_receivers_error() -> None:
             await a.transport.send_snapshot(NodeId(9), b"", chunks())
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_silent_snapshot_sender_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_times_out_when_the_sender_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.server.peers.rpc.STREAM_IDLE_S", 0.1)
 
-    async def story() -> None:
+    async def scenario() -> None:
         a, b = await pair()
 
         async def silent() -> AsyncIterator[bytes]:
@@ -463,11 +462,11 @@ def test_a_silent_snapshot_sender_is_given_up(monkeypatch: pytest.MonkeyPatch) -
         assert "the sender of a snapshot was silent" in str(b.received.failures[0])
         await close(a, b)
 
-    run(story)
+    run(scenario)
 
 
-def test_the_health_service_follows_the_node() -> None:
-    async def story() -> None:
+def test_grpc_health_check_reports_whether_the_node_is_serving() -> None:
+    async def scenario() -> None:
         import grpc.aio
         from grpc_health.v1 import health_pb2, health_pb2_grpc
 
@@ -483,47 +482,47 @@ def test_the_health_service_follows_the_node() -> None:
         ]
         await close(member)
 
-    run(story)
+    run(scenario)
 
 
-def test_an_address_in_use_is_not_bound_twice() -> None:
-    async def story() -> None:
+def test_listening_on_an_address_in_use_fails() -> None:
+    async def scenario() -> None:
         a, b = await Member(1).listen(), Member(2)
         with pytest.raises(OSError) as error:
             await b.listen(int(a.address.rpartition(":")[2]))
         assert error.value.errno == errno.EADDRINUSE
         await close(a)
 
-    run(story)
+    run(scenario)
 
 
-def test_a_story_that_fails_leaves_no_listener() -> None:
-    async def story() -> None:
+def test_run_helper_closes_listeners_when_a_test_raises() -> None:
+    async def scenario() -> None:
         await pair()
         raise KeyError
 
     with pytest.raises(KeyError):
-        run(story)
+        run(scenario)
 
 
-def test_a_connection_of_this_millisecond_is_reachable() -> None:
-    async def story() -> None:
+def test_peer_is_reachable_immediately_after_connecting() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         a.transport.peers[b.node]._connection.since_s = asyncio.get_running_loop().time()
         assert a.transport.reachable_us(b.node) > 0
 
-    run(story)
+    run(scenario)
 
 
-def test_a_silent_peer_is_reachable_while_its_machine_acknowledges() -> None:
-    async def story() -> None:
+def test_idle_peer_stays_reachable_while_it_acknowledges_tcp_probes() -> None:
+    async def scenario() -> None:
         a, b = await pair()
         for member in (a, b):
             member.transport.peers[NodeId(3 - member.node)].send(b"hello")
         assert a.transport.reachable_us(b.node) > 0
         assert a.transport.reachable_us(NodeId(7)) == 0
         await asyncio.sleep(2 * links.ASK_EVERY_S)
-        for _ in range(3):  # it asks with packets that hold nothing, which a peer of any release passes over
+        for _ in range(3):  # the probes are empty packets, which peers of every release ignore
             assert a.transport.reachable_us(b.node) > links.ASK_EVERY_S * 1e6
             await asyncio.sleep(links.ASK_EVERY_S)
         a.transport.send(b.node, b"last")
@@ -533,4 +532,4 @@ def test_a_silent_peer_is_reachable_while_its_machine_acknowledges() -> None:
         assert a.transport.reachable_us(b.node) == 0
         await close(a)
 
-    run(story)
+    run(scenario)

@@ -1,4 +1,4 @@
-"""From an earlier release to this one, node by node under load, and back. It is taken from git's history."""
+"""Tests of rolling upgrades and downgrades under load. The earlier releases are extracted from Git history."""
 
 import subprocess
 import threading
@@ -46,7 +46,7 @@ def use_definitions(nodes):
 
 @pytest.fixture
 def old(tmp_path, version):
-    """What makes a node run the old code."""
+    """Extract an earlier release, and return the environment variables that make a node run it."""
     done = subprocess.run(
         ["git", "archive", RELEASES[version], "txndb"], cwd=Path(__file__).parents[2], capture_output=True
     )
@@ -56,10 +56,10 @@ def old(tmp_path, version):
     return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
 
 
-def write_pairs(url, acknowledged, over, progress):
-    """Each over two ranges."""
+def write_pairs(url, acknowledged, stop, progress):
+    """Keep inserting pairs of rows that span two ranges, and record the acknowledged keys."""
     key = 0
-    while not over.wait(0.01):
+    while not stop.wait(0.01):
         key += 1
         with suppress(txndb.OperationalError), txndb.connect(url, autocommit=True) as conn:
             conn.execute("INSERT INTO t VALUES (%s, 'a'), (%s, 'b')", (key, -key))
@@ -71,8 +71,8 @@ def write_pairs(url, acknowledged, over, progress):
 
 @pytest.mark.process
 @pytest.mark.parametrize("version", RELEASES)
-def test_up_and_back(old, version, tmp_path):
-    nodes, acknowledged, over, progress = {}, [], threading.Event(), threading.Condition()
+def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, tmp_path):
+    nodes, acknowledged, stop, progress = {}, [], threading.Event(), threading.Condition()
     with ExitStack() as stack:
 
         def run(number, environment, *options):
@@ -106,11 +106,12 @@ def test_up_and_back(old, version, tmp_path):
             conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text, n serial UNIQUE); CREATE INDEX ON t (v)")
             conn.execute("ALTER TABLE t SPLIT AT VALUES (0)")
         load = stack.enter_context(ThreadPoolExecutor()).submit(
-            write_pairs, url, acknowledged, over, progress
+            write_pairs, url, acknowledged, stop, progress
         )
-        stack.callback(over.set)
+        stack.callback(stop.set)
         roll((1,), None, "--hold-version", str(version))
-        with txndb.connect(nodes[1].url) as conn:  # its leaseholders do not know the type
+        # leaseholders on the old release may not know the citext type
+        with txndb.connect(nodes[1].url) as conn:
             assert conn.execute("SELECT v FROM t WHERE v::citext = 'A' LIMIT 1").fetchall() == [("a",)]
             if version >= 3:
                 conn.execute(DEFINITIONS)
@@ -122,7 +123,7 @@ def test_up_and_back(old, version, tmp_path):
         roll((1, 2, 3), None)
         until(lambda: all(node.status()["cluster_version"] == BINARY_VERSION for node in nodes.values()))
         use_definitions(nodes.values() if version >= 3 else ())
-        over.set()
+        stop.set()
         load.result()
         with pytest.raises(
             StoreError, match="identity is unreadable" if version == 1 else f"version {BINARY_VERSION}"

@@ -1,4 +1,4 @@
-"""The golden-script runner: commands in a text file, the expected output beneath them, compared or rewritten.
+"""Runs golden scripts, which are text files of commands followed by their expected output.
 
 Grammar of a script (`tests/golden/<package>/<topic>.txt`):
 
@@ -10,12 +10,12 @@ Grammar of a script (`tests/golden/<package>/<topic>.txt`):
     output  := line* | (">" [" " line])*    the second form when the output holds a blank line or starts with ">"
 
 `!name` says that the command must fail with a `TxndbError`; its output is then `error <Class>: <message>`. A command
-that fails without `!`, or succeeds with it, fails the test. A block's output is that of its commands one after the
-other; a command without output adds nothing, and a block without output says `ok`.
+that fails without `!`, or succeeds with it, fails the test. A block's output is the output of its commands in
+order; a command without output adds nothing, and a block without output says `ok`.
 
-Two readings of the input: `run_golden` gives each command line, parsed, to a handler; `run_golden_text` gives the
-whole input of a block (comments included, for languages with their own) as one string. With TXNDB_REWRITE_GOLDEN=1 in
-the environment the file is rewritten with what was produced – read the difference line by line before committing it.
+There are two runners. `run_golden` passes each parsed command line to a handler. `run_golden_text` passes the
+whole input of a block (including comment lines) as one string. With TXNDB_REWRITE_GOLDEN=1 in
+the environment the file is rewritten with the actual output. Review the diff line by line before committing it.
 
     @pytest.mark.parametrize("path", golden_paths("raft"), ids=lambda path: path.stem)
     def test_golden(path: Path) -> None:
@@ -52,7 +52,7 @@ class Command:
     rest: str
     """Everything after the name, as written."""
     line_no: int
-    """1-based, for messages."""
+    """The line number for error messages, starting at 1."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ def parse_command(line: str, line_no: int) -> Command:
 
 
 def parse_script(text: str, name: str) -> list[Block]:
-    """Split a script into blocks; `name` is for messages."""
+    """Split a script into blocks. `name` identifies the script in error messages."""
     blocks: list[Block] = []
     lines = text.splitlines()
     position = 0
@@ -119,7 +119,7 @@ def parse_script(text: str, name: str) -> list[Block]:
         while position < len(lines) and lines[position] != SEPARATOR:
             position += 1
         if position == len(lines):
-            raise ValueError(f"{name}:{start + 1}: a block without '{SEPARATOR}'")
+            raise ValueError(f"{name}:{start + 1}: the block has no separator line '{SEPARATOR}'")
         body = tuple(lines[start:position])
         position += 1
         begin = position
@@ -127,7 +127,7 @@ def parse_script(text: str, name: str) -> list[Block]:
             position += 1
         blocks.append(Block(body, tuple(lines[begin:position]), start + 1))
     if not blocks:
-        raise ValueError(f"{name}: an empty script tests nothing")
+        raise ValueError(f"{name}: the script is empty")
     return blocks
 
 

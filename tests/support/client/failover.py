@@ -20,7 +20,7 @@ def kill(server: Serving) -> None:
 
 @contextmanager
 def lost_when_it_hangs(server: Serving) -> Iterator[None]:
-    """The server dies when its first session hangs on what it was told to."""
+    """Shut the server down as soon as a statement of its first session hangs."""
 
     def lose() -> None:
         server.call(lambda: server.sessions[0].hanging.wait())

@@ -16,7 +16,7 @@ Connect = Callable[..., Connection]
 
 @pytest.fixture(scope="session")
 def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A node of its own process."""
+    """Start a node in a separate process, and yield its URL."""
     home = tmp_path_factory.mktemp("node")
     listen = [f"--{name}=127.0.0.1:0" for name in ("sql", "rpc", "http")]
     command = [sys.executable, "-m", "txndb.shell.cli", "start", f"--data={home / 'data'}", *listen]

@@ -1,7 +1,7 @@
-"""A small real session for tests of the front door: sqlite3 answers, the Session API's states around it.
+"""A fake session, backed by sqlite3, for tests of the wire protocol server.
 
-`FakeSession` follows the plan's Session API closely enough for clients: explicit transactions, failed state,
-portals with row limits, COPY of one text column, cancel of `SELECT hang()`. Types are those of the Python values.
+`FakeSession` implements enough of `Session` for clients: explicit and failed transactions, portals with row limits,
+COPY of one text column, and cancelling `SELECT hang()`. Column types are inferred from the Python values.
 """
 
 from __future__ import annotations
@@ -85,7 +85,11 @@ _OIDS = {int: 20, float: 701, str: 25, bytes: 17}
 
 
 class FakeSession:
-    """See the module's docstring. `fail_sync` makes the next commit at Sync fail, `hang_on` a statement hang."""
+    """A session backed by sqlite3.
+
+    Set `fail_sync` to make the next commit at Sync fail. Set `hang_on` to a keyword to make the statements that start
+    with it hang.
+    """
 
     def __init__(self, options: dict[str, str]) -> None:
         self.db = sqlite3.connect(":memory:", isolation_level=None)
@@ -159,13 +163,13 @@ class FakeSession:
             return Result("", copy=CopyIn(self, table))
         return self._run(word, sql, params)
 
-    def _ask(self, sql: str, params: Sequence[Any]) -> sqlite3.Cursor:
-        """Parameters go by name: some releases of Python 3.12 warn of numbered ones."""
+    def _execute_in_sqlite(self, sql: str, params: Sequence[Any]) -> sqlite3.Cursor:
+        """Run a statement with named parameters, because some releases of Python 3.12 warn about numbered ones."""
         return self.db.execute(sql.replace("$", ":p"), {f"p{n}": value for n, value in enumerate(params, 1)})
 
     def _run(self, word: str, sql: str, params: Sequence[Any]) -> Result:
         try:
-            cursor = self._ask(sql, params)
+            cursor = self._execute_in_sqlite(sql, params)
         except sqlite3.Error as error:
             raise self._failed(sql_error("42601", str(error), position=1)) from error
         if word == "BEGIN":
@@ -204,7 +208,7 @@ class FakeSession:
         columns = None
         if sql.upper().startswith("SELECT"):
             try:
-                cursor = self._ask(sql, (None,) * count)
+                cursor = self._execute_in_sqlite(sql, (None,) * count)
             except sqlite3.Error as error:
                 raise self._failed(sql_error("42601", str(error), position=1)) from error
             columns = self._columns(cursor.description, cursor.fetchall())
@@ -218,25 +222,25 @@ class FakeSession:
 
     async def run_portal(self, portal: str, max_rows: int = 0, *, final: bool = False) -> Result:
         self.finals.append(final)
-        found = self._portals[portal]
-        if found.rows is None:
-            result = await self.execute(found.prepared.sql, found.params)
+        state = self._portals[portal]
+        if state.rows is None:
+            result = await self.execute(state.prepared.sql, state.params)
             if result.columns is None:
                 return result
-            found.rows = result.rows
-            if len(result.columns) != len(found.columns or ()):
-                found.columns = result.columns
-        stop = found.at + max_rows if max_rows else len(found.rows)
-        rows = found.rows[found.at : stop]
-        found.at += len(rows)
+            state.rows = result.rows
+            if len(result.columns) != len(state.columns or ()):
+                state.columns = result.columns
+        stop = state.at + max_rows if max_rows else len(state.rows)
+        rows = state.rows[state.at : stop]
+        state.at += len(rows)
         suspended = bool(max_rows) and len(rows) == max_rows
-        return Result(f"SELECT {len(rows)}", found.columns, rows, suspended)
+        return Result(f"SELECT {len(rows)}", state.columns, rows, suspended)
 
     def close_prepared(self, name: str) -> None:
         self._prepared.pop(name, None)
 
     def cursor(self, name: str) -> None:
-        """No cursors here."""
+        """Return None, because the fake session has no cursors."""
         return
 
     def close_portal(self, name: str) -> None:
@@ -268,7 +272,7 @@ class FakeSession:
 
 
 class FakeTypes:
-    """Wire forms for the types of `FakeSession`; binary for int8 alone."""
+    """Encoders and decoders for the types that `FakeSession` uses. Only integers have a real binary format."""
 
     def bound(self, type_oid: int) -> bool:
         return False

@@ -1,4 +1,4 @@
-"""The real front door on an ephemeral loopback port, served from a thread, over `FakeSession`s."""
+"""Runs a real `PgServer` with fake sessions in a background thread, on a free loopback port."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Serving:
         return self.sessions[-1]
 
     def start(self) -> None:
-        """Listen."""
+        """Start listening on a free port."""
         self.port = self.call(lambda: self.server.start("127.0.0.1", 0))
 
     def call(self, make: Callable[[], Awaitable[T]]) -> T:
@@ -49,7 +49,7 @@ class Serving:
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(BOUND_S)
 
     def stop(self) -> None:
-        """End every connection and the thread."""
+        """Close all connections and stop the thread."""
         self.call(self.server.close)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
@@ -57,16 +57,16 @@ class Serving:
 
     @property
     def url(self) -> str:
-        """For the driver."""
+        """The URL at which txndb's driver can connect."""
         return f"txndb://root@127.0.0.1:{self.port}/defaultdb"
 
 
 @contextmanager
 def serving(**options: Any) -> Iterator[Serving]:
-    """A server for the time of a with block."""
-    made = Serving(**options)
+    """Run a server for the duration of a `with` block."""
+    server = Serving(**options)
     try:
-        made.start()
-        yield made
+        server.start()
+        yield server
     finally:
-        made.stop()
+        server.stop()

@@ -1,4 +1,4 @@
-"""A throw-away PostgreSQL 15, whose answers txndb's are compared with."""
+"""Starts a temporary PostgreSQL 15 server to compare txndb with."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BOUND_S = 60
 @contextmanager
 def temporary_postgres() -> Iterator[str]:
     """Start a server on a free port, and yield its URL."""
-    home = Path(tempfile.mkdtemp(prefix="txndb-postgres-"))  # below a path that another user may enter
+    home = Path(tempfile.mkdtemp(prefix="txndb-postgres-"))  # the postgres user must be able to reach it
     user = "postgres" if os.geteuid() == 0 else None  # the server refuses to run as root
     if user is not None:
         owner = pwd.getpwnam(user)
@@ -37,7 +37,7 @@ def temporary_postgres() -> Iterator[str]:
     assert (
         run(POSTGRES_BIN / "initdb", "-D", data, "-A", "trust", "-U", "root", "-N", "--locale=C.UTF-8") == 0
     )
-    for _ in range(START_ATTEMPTS_MAX):  # it cannot choose a port itself, so another process may be faster
+    for _ in range(START_ATTEMPTS_MAX):  # retry if another process takes the chosen port first
         port = free_port()
         options = f"-F -p {port} -k {home} -c listen_addresses=127.0.0.1 -c timezone=UTC"
         if run(POSTGRES_BIN / "pg_ctl", "-D", data, "-w", "-o", options, "start") == 0:

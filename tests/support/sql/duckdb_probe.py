@@ -1,4 +1,4 @@
-"""Shows what embedded nodes send to DuckDB, and how DuckDB plans it with other optimizer passes."""
+"""Records the queries that embedded nodes send to DuckDB, and reruns them with other optimizer passes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.storage.duck import OPTIMIZER_PASSES, DuckConnection, DuckDatabase, S
 
 
 class DuckProbe:
-    """The DuckDB that was opened last, and the queries that it has answered."""
+    """The most recently opened DuckDB database, and the queries that it has run successfully."""
 
     def __init__(self) -> None:
         self.database: DuckDatabase

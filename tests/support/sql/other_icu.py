@@ -1,4 +1,4 @@
-"""Stands in for a second ICU library, which the test machines do not have."""
+"""Simulates a different ICU version, because test machines have only one installed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from txndb.sql.types import icu
 
 
 def change_finnish_keys(monkeypatch, *, only: str | None = None) -> None:
-    """Give all texts, or `only` one, other keys under the same collator version, as ICU 73 does after ICU 72."""
+    """Change the Finnish sort keys but not the collator version, as the upgrade from ICU 72 to 73 does.
+
+    If `only` is given, only that string's key changes.
+    """
     original = icu.collator
     changed = icu.Collator("fi")
     old_key = changed.key
